@@ -2,14 +2,10 @@
 
 package storage
 
-import (
-	"os"
-	"slices"
-	"strings"
-)
+import "os"
 
-// planted reports whether to run with this bug, which the simulator must then find. ZUE_PLANTED lists the bugs,
-// separated by commas.
-func planted(bug string) bool {
-	return slices.Contains(strings.Split(os.Getenv("ZUE_PLANTED"), ","), bug)
-}
+// plantedBug is read only once, because some switches are on the path of every record.
+var plantedBug = os.Getenv("ZUE_PLANTED")
+
+// planted reports whether to run with this bug, that is, whether the process was started with its name in ZUE_PLANTED.
+func planted(bug string) bool { return bug == plantedBug }

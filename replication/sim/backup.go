@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"time"
 
 	"github.com/zue-log/zue/replication/core"
@@ -16,10 +15,10 @@ import (
 // backupPause is the time between two backups.
 const backupPause = 3 * time.Second
 
-// scheduleBackups backs up random nodes. It does not use w.rng, so that the rest of the run does not depend on it.
-func (w *world) scheduleBackups(rng *rand.Rand) {
+// scheduleBackups backs up random nodes.
+func (w *world) scheduleBackups(rng *stream) {
 	w.after(backupPause, func() {
-		if n := w.nodes[rng.IntN(len(w.nodes))]; n.core != nil && !n.damaged {
+		if n := rng.node(); n.core != nil && !n.damaged {
 			if err := n.backup(); err != nil {
 				w.violated("node %d: backup: %v", n.id, err)
 			}

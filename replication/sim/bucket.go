@@ -6,7 +6,6 @@ import (
 	"errors"
 	"maps"
 	"math"
-	"math/rand/v2"
 	"path"
 	"slices"
 	"strings"
@@ -18,9 +17,6 @@ import (
 	"github.com/zue-log/zue/storage/inspect"
 	"github.com/zue-log/zue/storage/repository"
 )
-
-// HasBucket reports whether the run of a seed has a continuous backup, if it has [Options.Buckets].
-func HasBucket(seed uint64) bool { return seed%3 == 0 }
 
 // bucketPlan is what a seed draws for its bucket. A frequency of 0 means never.
 type bucketPlan struct {
@@ -35,8 +31,7 @@ type bucketPlan struct {
 type bucketService struct {
 	*world
 	bucketPlan
-	*prefix              // of the present cluster
-	rng       *rand.Rand // hides that of the world
+	*prefix   // of the present cluster
 	downUntil time.Duration
 	pending   int // requests that may still take effect
 	tasks     []*task
@@ -65,54 +60,37 @@ type prefix struct {
 	damaged    bool // an object was deleted or changed on purpose
 }
 
-func (b *bucketService) chance(n int) bool { return n > 0 && !b.faultsOver && b.rng.IntN(n) == 0 }
-
 func (b *bucketService) down() bool { return b.now < b.downUntil && !b.faultsOver }
 
-func (b *bucketService) between(least, most time.Duration) time.Duration {
-	return least + time.Duration(b.rng.Int64N(int64(most-least+1)))
-}
-
-// every is like [world.every].
-func (b *bucketService) every(mean time.Duration, do func()) {
-	if mean == 0 {
-		return
-	}
-	b.after(b.between(0, 2*mean), func() {
-		if !b.faultsOver {
-			do()
-			b.every(mean, do)
-		}
-	})
-}
-
-func pick[T any](r *rand.Rand, values ...T) T { return values[r.IntN(len(values))] }
-
-// startBucket gives the run a bucket, if its seed has one.
-func (w *world) startBucket() {
-	if !w.opts.Buckets || !HasBucket(w.opts.Seed) {
-		return
-	}
-	r := rand.New(rand.NewPCG(w.opts.Seed, 6))
-	b := &bucketService{world: w, rng: r, bucketPlan: bucketPlan{
+func (w *world) drawBucketPlan() bucketPlan {
+	r := w.stream("plan of the bucket")
+	return bucketPlan{
 		interval: pick(r, 1500*time.Millisecond, 3*time.Second), keep: pick(r, 4*time.Second, 8*time.Second, 16*time.Second),
 		parallel: pick(r, 1, 4), pieceBytes: pick(r, 3000, 20_000, 1<<20),
 		errors: pick(r, 0, 15, 50, 200), slow: pick(r, 0, 0, 50, 300), deaths: pick(r, 0, 0, 50, 300), outages: pick(r, 0, 15*time.Second),
-	}}
+	}
+}
+
+// startBucket gives the run a bucket, if its plan has a continuous backup.
+func (w *world) startBucket() {
+	if !w.plan.backup {
+		return
+	}
+	b := &bucketService{world: w, bucketPlan: w.plan.bucket}
 	w.bucket = b
-	if HasTiering(w.opts.Seed) {
+	if w.plan.tiering {
 		b.startTiering()
 	}
 	w.note("bucket %+v", b.bucketPlan)
 	w.newPrefix()
-	b.every(b.outages, func() {
-		b.downUntil = w.now + b.between(0, 20*time.Second)
+	b.every("bucket outages", b.outages, func(rng *stream) {
+		b.downUntil = w.now + rng.between(0, 20*time.Second)
 		w.stats.BucketOutages++
 		w.note("bucket: down until %v", b.downUntil)
 	})
-	b.every(time.Second, func() { b.checkContents() })
-	b.every(8*time.Second, b.checkSomeRestore)
-	b.every(20*time.Second, b.checkDamagedCopy)
+	b.every("bucket checks", time.Second, func(*stream) { b.checkContents() })
+	b.every("restores", 8*time.Second, func(*stream) { b.checkSomeRestore() })
+	b.every("damaged copies", 20*time.Second, func(*stream) { b.checkDamagedCopy() })
 }
 
 // newPrefix gives a new cluster an empty prefix. Another cluster may try to claim it.
@@ -127,8 +105,9 @@ func (w *world) newPrefix() {
 	if old != nil { // The log of a lagging node can name deleted objects. The model has no lost records, so the operator recovers them.
 		b.inherited, b.former = old.uploaded, []bucket.Bucket{old.uploaded}
 	}
-	if b.chance(3) {
-		b.spawn(nil, b.between(0, 6*time.Second), (*task).intrude)
+	rng := w.stream("intruders")
+	if rng.chance(3) {
+		b.spawn(nil, rng.between(0, 6*time.Second), (*task).intrude)
 	}
 }
 
@@ -314,7 +293,7 @@ func (w *world) checkUploaded() {
 	if end, err := reach(b.checkContents()); end < acknowledged {
 		w.violated("entry %d was acknowledged %v ago, but a restore reaches entry %d: %v", acknowledged, b.interval, end, err)
 	}
-	if b.rng.IntN(2) == 0 {
+	if w.stream("damaged objects").IntN(2) == 0 {
 		b.damage(b.objects, false)
 		b.damaged = true
 	}
@@ -351,14 +330,15 @@ func (b *bucketService) minimal(c *repository.Contents) bool {
 // damage deletes a random object, cuts it short, or flips one of its bits. Unless hidden is set, the leader's survey can notice the damage,
 // and tiered objects are spared, because they have no other copy.
 func (b *bucketService) damage(objects store, hidden bool) (key string) {
-	key = pick(b.rng, slices.DeleteFunc(objects.keys(), func(key string) bool { return isTiered(key) && !hidden })...)
-	data, how := bytes.Clone(objects[key]), pick(b.rng, "delete", "delete", "cut", "flip")
-	at := b.rng.IntN(len(data))
+	rng := b.stream("damaged objects")
+	key = pick(rng, slices.DeleteFunc(objects.keys(), func(key string) bool { return isTiered(key) && !hidden })...)
+	data, how := bytes.Clone(objects[key]), pick(rng, "delete", "delete", "cut", "flip")
+	at := rng.IntN(len(data))
 	switch surveyed := strings.HasPrefix(key, "head/") || strings.HasPrefix(key, "base/"); {
 	case how == "delete":
 		delete(objects, key)
 	case how == "flip" && (hidden || surveyed):
-		data[at] ^= 1 << b.rng.IntN(8)
+		data[at] ^= 1 << rng.IntN(8)
 		objects[key] = data
 	default:
 		objects[key] = data[:at]

@@ -17,6 +17,7 @@ import (
 // client sends one request at a time.
 type client struct {
 	*world
+	rng       *stream // of its workload
 	id        int
 	sent      int    // number of values so far
 	target    int    // index of the node that it talks to
@@ -65,7 +66,7 @@ func (c *client) done() {
 		c.afterRequest()
 		return
 	}
-	c.after(c.between(0, 300*time.Millisecond), c.nextRequest)
+	c.after(c.rng.between(0, 300*time.Millisecond), c.nextRequest)
 }
 
 // node returns the node that the client talks to.
@@ -86,19 +87,20 @@ func (c *client) ask(do func(n *node, answer func(func())), timedOut func()) {
 			timedOut()
 		}
 	})
-	if c.chance(c.plan.loss) {
+	rng := c.stream("network of clients")
+	if rng.chance(c.plan.loss) {
 		return
 	}
-	c.after(c.between(0, c.plan.delay), func() {
+	c.after(rng.between(0, c.plan.delay), func() {
 		if n.core == nil || c.gone {
 			return
 		}
 		n.ifRunning(n.pid, func() {
 			do(n, func(f func()) {
-				if c.chance(c.plan.loss) {
+				if rng.chance(c.plan.loss) {
 					return
 				}
-				c.after(c.between(0, c.plan.delay), func() {
+				c.after(rng.between(0, c.plan.delay), func() {
 					if c.requestID == id {
 						c.requestID++ // cancels the timeout
 						f()
@@ -340,7 +342,7 @@ func (c *client) retry(r *request) {
 		if r.independent && c.rng.IntN(2) == 0 { // like Kafka's clients, which combine old and new batches
 			c.addNext(r)
 		}
-		c.after(c.between(0, 500*time.Millisecond), func() { c.retry(r) })
+		c.after(c.rng.between(0, 500*time.Millisecond), func() { c.retry(r) })
 	})
 }
 
@@ -354,7 +356,7 @@ func (c *client) read() {
 		u, err := n.core.Catalog().Usage(p.number)
 		known := err == nil && offset >= u.Start && offset < u.End
 		if known {
-			found, next, err := n.readPartition(p, u, offset, 1+n.rng.IntN(1000))
+			found, next, err := n.readPartition(p, u, offset, 1+c.rng.IntN(1000))
 			if err != nil && !n.damaged && !n.mayFail(err) {
 				c.violated("node %d: read offset %d of partition %d: %v", n.id, offset, p.number, err)
 			}
@@ -392,7 +394,7 @@ func (c *client) barrier() {
 
 // probe appends after the end of all faults, with retries until an append succeeds.
 func (w *world) probe() {
-	c := &client{world: w, id: len(w.clients), producer: -1}
+	c := &client{world: w, rng: w.stream("probes"), id: len(w.clients), producer: -1}
 	if w.probed { // a second probe needs new names for its records
 		c.sent, w.probed = len(w.sent), false
 	}

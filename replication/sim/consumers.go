@@ -9,11 +9,7 @@ import (
 
 // This file checks that the committed offset of a consumer group never goes back.
 
-const (
-	groups = 8
-	// GroupSeeds divides the seeds of the runs with classic groups. Some other runs also test logs that are mostly idle.
-	GroupSeeds = 4
-)
+const groups = 8
 
 // Groups is a machine of consumer groups. Each classic group has one member and one offset. Package server/groupsim plugs
 // in the server's machine, which this module cannot import.
@@ -40,21 +36,20 @@ type Member struct {
 }
 
 func (w *world) startConsumers() {
-	classic := w.opts.Seed%GroupSeeds == 0
-	if w.opts.NewGroups == nil || !classic && !HasMembers(w.opts.Seed) && !HasQueues(w.opts.Seed) {
+	if w.plan.groups == noGroups {
 		return
 	}
-	w.every(2*w.plan.pauses, w.freezeLeader)
-	if classic {
-		w.every(200*time.Millisecond, func() { w.atEachLeader((*client).fetchOffsets) })
-		w.every(400*time.Millisecond, func() { w.atEachLeader((*client).consume) })
+	w.every("frozen leaders", w.plan.freezes, w.freezeLeader)
+	if w.plan.groups == classicGroups {
+		w.every("offset fetches", 200*time.Millisecond, func(rng *stream) { w.atEachLeader(rng, (*client).fetchOffsets) })
+		w.every("consumers", 400*time.Millisecond, func(rng *stream) { w.atEachLeader(rng, (*client).consume) })
 	}
 }
 
 // freezeLeader pauses the leader and drops the messages to it. So it wakes up without knowing that it was deposed.
-func (w *world) freezeLeader() {
+func (w *world) freezeLeader(rng *stream) {
 	if n, _, ok := w.leader(); ok {
-		n.pausedUntil = w.now + w.between(0, 5*time.Second)
+		n.pausedUntil = w.now + rng.between(0, 5*time.Second)
 		if w.hasQueues() {
 			n.pausedUntil += clientTimeout // the workers must reach the next leader
 			n.later(n.pausedUntil-w.now, n.fetchAtOnce)
@@ -69,10 +64,10 @@ func (w *world) freezeLeader() {
 
 // atEachLeader starts a new client for each node that believes that it leads. Older clients mostly wait for a timeout while
 // the leader changes.
-func (w *world) atEachLeader(start func(*client)) {
+func (w *world) atEachLeader(rng *stream, start func(*client)) {
 	for i, n := range w.nodes {
 		if n.core != nil && n.core.BasicStatus().Role == core.RoleLeader {
-			c := &client{world: w, id: len(w.clients), target: i, afterRequest: func() {}}
+			c := &client{world: w, rng: rng, id: len(w.clients), target: i, afterRequest: func() {}}
 			w.clients = append(w.clients, c)
 			start(c)
 		}

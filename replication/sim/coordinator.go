@@ -174,11 +174,12 @@ func (n *node) produce(r Request, body []byte, done func(offset uint64, err erro
 		}
 		done(a.Batches[0].First, cmp.Or(a.Err, err))
 	}
-	if n.rng.IntN(3) > 0 { // before the catalog has the marker
+	rng := n.stream("late batches")
+	if rng.IntN(3) > 0 { // before the catalog has the marker
 		n.appendShared(&a)
 		return
 	}
-	n.later(n.between(0, 200*time.Millisecond), func() { n.resume(func() { n.appendShared(&a) }) })
+	n.later(rng.between(0, 200*time.Millisecond), func() { n.resume(func() { n.appendShared(&a) }) })
 }
 
 // abortOverdue lets a leader abort transactions at their timeouts, and checks that it misses none.

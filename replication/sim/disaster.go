@@ -41,7 +41,8 @@ func (w *world) disaster() {
 		w.restart(n)
 		return
 	}
-	for _, i := range w.rng.Perm(len(w.nodes)) {
+	rng := w.stream("disaster")
+	for _, i := range rng.Perm(len(w.nodes)) {
 		if n := w.nodes[i]; !n.damaged && n.rebuild() {
 			w.restart(n)
 			return
@@ -49,7 +50,7 @@ func (w *world) disaster() {
 	}
 	for _, n := range w.nodes { // no node has a complete log, so the operator starts them again
 		n.off = false
-		w.after(w.between(0, time.Second), n.boot)
+		w.after(rng.between(0, time.Second), n.boot)
 	}
 }
 
@@ -58,16 +59,17 @@ func (w *world) disaster() {
 func (n *node) rebuild() bool {
 	n.fault = fault{}
 	n.disk.Inject(nil)
-	o := rebuild.Options{FS: n.disk, SegmentBytes: storage.MinSegmentBytes, Rand: rand.New(rand.NewPCG(n.rng.Uint64(), 3))}
+	rng := n.stream("disaster")
+	o := rebuild.Options{FS: n.disk, SegmentBytes: storage.MinSegmentBytes, Rand: rand.New(rand.NewPCG(rng.Uint64(), 3))}
 	o.Now = func() time.Time { return time.Unix(0, 0).Add(epoch + n.now + n.clockError) }
 	o.Executor = executor.NewManual(time.Unix(1, 0).Add(n.now))
 	from := dir
-	if o.Copy = n.rng.IntN(2) == 0 || n.beforeLateCommit() > 0 && n.rng.IntN(2) == 0; o.Copy {
+	if o.Copy = rng.IntN(2) == 0 || n.beforeLateCommit() > 0 && rng.IntN(2) == 0; o.Copy {
 		from = oldDir
 		n.rename(dir, oldDir)
 		// A backup has all records that were acknowledged before it. Otherwise, it might not know how far it is compacted.
-		if n.last >= n.lastCommitted && n.rng.IntN(4) > 0 {
-			o.Until.Before = cmp.Or(n.beforeLateCommit(), 1+n.rng.Uint64N(uint64(len(n.records)+1)))
+		if n.last >= n.lastCommitted && rng.IntN(4) > 0 {
+			o.Until.Before = cmp.Or(n.beforeLateCommit(), 1+rng.Uint64N(uint64(len(n.records)+1)))
 		}
 	}
 	for {
@@ -75,7 +77,7 @@ func (n *node) rebuild() bool {
 		n.note("%d: new cluster from %s, until %d, power failure %t: %v", n.id, from, o.Until.Before, off, err)
 		switch {
 		case off:
-			n.disk = n.disk.Crash(n.rng)
+			n.disk = n.disk.Crash(rng.Rand)
 			o.FS = n.disk
 			if _, err := rebuild.Resume(n.disk, dir); err != nil && !errors.Is(err, rebuild.ErrInterrupted) {
 				n.violated("node %d: resume: %v", n.id, err)
@@ -111,8 +113,9 @@ func (n *node) tryRebuild(from string, o rebuild.Options) (off bool, err error) 
 	if !src.Alone {
 		n.oldCommit = max(src.Committed, src.Tiered)
 	}
-	if n.rng.IntN(2) == 0 {
-		n.fault.countdown = 1 + n.rng.IntN(100)
+	rng := n.stream("disaster")
+	if rng.IntN(2) == 0 {
+		n.fault.countdown = 1 + rng.IntN(100)
 	}
 	n.disk.Inject(n.inject)
 	if o.Copy {
@@ -209,7 +212,7 @@ func (w *world) restart(n *node) {
 		if x != n {
 			x.disk = vfs.NewMem()
 		}
-		w.after(w.between(0, 2*time.Second), x.boot)
+		w.after(w.stream("boots").between(0, 2*time.Second), x.boot)
 	}
 	w.startClients()
 	w.restartTransactors()

@@ -2,7 +2,6 @@ package sim
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"reflect"
 	"slices"
 	"time"
@@ -85,98 +84,71 @@ type Stats struct {
 	FinishedImports int // partitions
 }
 
-// every calls do again and again until the faults are over, with random pauses whose mean is given.
-func (w *world) every(mean time.Duration, do func()) {
-	if mean == 0 {
-		return
-	}
-	w.after(time.Duration(w.rng.ExpFloat64()*float64(mean)), func() {
-		if !w.faultsOver {
-			do()
-			w.every(mean, do)
-		}
-	})
-}
-
-// randomNode returns a random node, which may be down.
-func (w *world) randomNode() *node { return w.nodes[w.rng.IntN(len(w.nodes))] }
-
 // running returns the nodes that run a process.
 func (w *world) running() []*node {
 	return slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n.core == nil })
 }
 
-// everyRandomNode is like every, and passes a random running node to do.
-func (w *world) everyRandomNode(mean time.Duration, do func(n *node)) {
-	w.every(mean, func() {
-		if n := w.randomNode(); n.core != nil {
-			do(n)
-		}
-	})
-}
-
 func (w *world) scheduleFaults() {
 	p := w.plan
-	w.scheduleBackups(rand.New(rand.NewPCG(w.opts.Seed, 5)))
-	w.everyRandomNode(p.crashes, func(n *node) {
-		if w.rng.IntN(2) == 0 {
+	w.scheduleBackups(w.stream("backups"))
+	w.everyRandomNode("crashes", p.crashes, func(n *node, rng *stream) {
+		if rng.IntN(2) == 0 {
 			n.crash()
 			return
 		}
-		n.fault.countdown, n.fault.once = 1+w.rng.IntN(40), false
+		n.fault.countdown, n.fault.once = 1+rng.IntN(40), false
 	})
-	w.everyRandomNode(p.kills, func(n *node) {
-		if w.rng.IntN(3) == 0 {
+	w.everyRandomNode("kills", p.kills, func(n *node, rng *stream) {
+		if rng.IntN(3) == 0 {
 			n.shutDown()
 		} else {
 			n.kill()
 		}
 	})
-	w.everyRandomNode(p.pauses, func(n *node) {
-		n.pausedUntil = w.now + w.between(0, 5*time.Second)
+	w.everyRandomNode("pauses", p.pauses, func(n *node, rng *stream) {
+		n.pausedUntil = w.now + rng.between(0, 5*time.Second)
 		w.stats.Pauses++
 		w.note("%d: paused until %v", n.id, n.pausedUntil)
 	})
-	w.everyRandomNode(p.diskErrors, func(n *node) { n.fault.countdown, n.fault.once = 1+w.rng.IntN(40), true })
-	w.everyRandomNode(p.fullDisks, func(n *node) {
+	w.everyRandomNode("disk errors", p.diskErrors, func(n *node, rng *stream) { n.fault.countdown, n.fault.once = 1+rng.IntN(40), true })
+	w.everyRandomNode("full disks", p.fullDisks, func(n *node, rng *stream) {
 		n.fault.full = true
-		w.after(w.between(0, 5*time.Second), func() { n.fault.full = false })
+		w.after(rng.between(0, 5*time.Second), func() { n.fault.full = false })
 	})
-	w.every(p.wipes, func() {
-		if n := w.randomNode(); w.mayLose(n) {
+	w.every("wipes", p.wipes, func(rng *stream) {
+		if n := rng.node(); w.mayLose(n) {
 			n.wipe()
 		}
 	})
-	w.every(p.bitFlips, func() { w.randomNode().flipIfSpare() })
-	w.everyRandomNode(p.transfers, func(n *node) {
-		if to, err := n.core.Transfer(core.NodeID(w.rng.IntN(len(w.nodes) + 1))); err == nil {
+	w.every("bit flips", p.bitFlips, func(rng *stream) { rng.node().flipIfSpare() })
+	w.everyRandomNode("transfers", p.transfers, func(n *node, rng *stream) {
+		if to, err := n.core.Transfer(core.NodeID(rng.IntN(len(w.nodes) + 1))); err == nil {
 			w.stats.Transfers++
 			w.note("%d: transfers leadership to %d", n.id, to)
 		}
 		n.handleReady()
 	})
-	w.every(p.wrongClocks, func() {
+	w.every("wrong clocks", p.wrongClocks, func(rng *stream) {
 		wrong := len(w.nodes) / 2 // less than a majority
 		if p.removals > 0 {
 			wrong = min(wrong, 1)
 		}
-		if id := w.rng.IntN(len(w.nodes)); id < wrong && p.founders == p.nodes && w.stats.Recovered == 0 {
-			w.nodes[id].clockError = time.Duration(w.rng.Int64N(int64(20*year))) - 10*year
+		if id := rng.IntN(len(w.nodes)); id < wrong && p.founders == p.nodes && w.stats.Recovered == 0 {
+			w.nodes[id].clockError = time.Duration(rng.Int64N(int64(20*year))) - 10*year
 			w.note("%d: its clock is wrong by %v", id+1, w.nodes[id].clockError)
 		}
 	})
-	w.every(p.removals, w.removeNodes)
-	w.every(p.replaced, w.replaceNode)
+	w.every("removals", p.removals, w.removeNodes)
+	w.every("replacements", p.replaced, w.replaceNode)
 	w.grow()
-	w.every(p.partitions, w.partition)
-	if p.blackout {
-		w.every(20*time.Second, func() {
-			w.stats.Blackouts++
-			for _, n := range w.running() {
-				n.crash()
-			}
-		})
-	}
+	w.every("partitions", p.partitions, w.partition)
+	w.every("blackouts", p.blackouts, func(*stream) {
+		w.stats.Blackouts++
+		for _, n := range w.running() {
+			n.crash()
+		}
+	})
 }
 
 // flipIfSpare flips a bit on the node's disk, unless the cluster needs that disk.
@@ -204,9 +176,9 @@ func (w *world) correctClocks() {
 }
 
 // removeNodes removes one or two random nodes from the cluster.
-func (w *world) removeNodes() {
-	gone := []*node{w.randomNode()}
-	if x := w.randomNode(); w.rng.IntN(2) == 0 && x != gone[0] {
+func (w *world) removeNodes(rng *stream) {
+	gone := []*node{rng.node()}
+	if x := rng.node(); rng.IntN(2) == 0 && x != gone[0] {
 		gone = append(gone, x)
 	}
 	leader, _, ok := w.leader()
@@ -225,8 +197,8 @@ func (w *world) removeNodes() {
 }
 
 // replaceNode replaces a random machine with an empty one.
-func (w *world) replaceNode() {
-	x := w.randomNode()
+func (w *world) replaceNode(rng *stream) {
+	x := rng.node()
 	leader, _, ok := w.leader()
 	if !ok || leader == x || w.now < leader.pausedUntil || !w.mayLose(x) || !listed(leader, x.id) {
 		return
@@ -259,12 +231,13 @@ func (w *world) grow() {
 	if !ok || s.Changing || w.now < leader.pausedUntil {
 		return
 	}
+	rng := w.stream("growth")
 	for _, x := range w.nodes {
 		at := slices.IndexFunc(leader.core.Nodes(), func(o core.Node) bool { return o.ID == x.id })
-		if at >= 0 && leader.core.Nodes()[at].Address == x.address || !w.faultsOver && w.rng.IntN(3) > 0 {
+		if at >= 0 && leader.core.Nodes()[at].Address == x.address || !w.faultsOver && rng.IntN(3) > 0 {
 			continue
 		}
-		if at < 0 && w.rng.IntN(2) == 0 {
+		if at < 0 && rng.IntN(2) == 0 {
 			x.wipe()
 		}
 		w.add(leader, x)
@@ -287,20 +260,20 @@ func (w *world) transferTo(id core.NodeID) {
 }
 
 // partition splits the network into two sides for a while. Sometimes only one direction fails.
-func (w *world) partition() {
+func (w *world) partition(rng *stream) {
 	w.stats.Partitions++
 	clear(w.blocked)
-	if w.rng.IntN(3) == 0 {
+	if rng.IntN(3) == 0 {
 		return
 	}
-	oneWay := w.rng.IntN(3) == 0
-	side := w.rng.IntN(1 << len(w.nodes))
+	oneWay := rng.IntN(3) == 0
+	side := rng.IntN(1 << len(w.nodes))
 	// Often isolate the leader, so that its log gets entries that no other node has. Later it may lead again, with
 	// these entries truncated.
 	for _, n := range w.nodes {
-		if n.core != nil && w.rng.IntN(2) == 0 && n.core.Status().Role == core.RoleLeader {
+		if n.core != nil && rng.IntN(2) == 0 && n.core.Status().Role == core.RoleLeader {
 			side = 1 << (n.id - 1)
-			w.after(w.between(0, 15*time.Second), func() { w.transferTo(n.id) })
+			w.after(rng.between(0, 15*time.Second), func() { w.transferTo(n.id) })
 		}
 	}
 	for a := range len(w.nodes) {
@@ -311,7 +284,7 @@ func (w *world) partition() {
 		}
 	}
 	w.note("partition: side %b, one way: %t", side, oneWay)
-	w.after(w.between(0, 10*time.Second), func() { clear(w.blocked) })
+	w.after(rng.between(0, 10*time.Second), func() { clear(w.blocked) })
 }
 
 // Add adds the counters of o to s.

@@ -179,14 +179,14 @@ func (f *fetch) prepare() {
 		return
 	}
 	if accepted := f.jobs(Accept); f.results && len(accepted) > 0 {
-		to := outputs.Partitions[n.rng.IntN(len(outputs.Partitions))]
-		if n.chance(15) { // as if the topic were deleted: the core refuses the entry, and the node loads its machine again
+		to := pick(n.stream("results"), outputs.Partitions...)
+		if n.stream("refused results").chance(15) { // as if the topic were deleted: the core refuses the entry, and the node loads its machine again
 			to = math.MaxUint32
 		}
 		f.Appends = []*statelog.Batch{n.composeOutputs(to, result, accepted)}
 	}
 	f.sources = n.sources()
-	n.rng.Shuffle(len(f.sources), func(i, k int) { f.sources[i], f.sources[k] = f.sources[k], f.sources[i] })
+	n.stream("order of fetches").Shuffle(len(f.sources), func(i, k int) { f.sources[i], f.sources[k] = f.sources[k], f.sources[i] })
 	n.resume(f.step)
 }
 
@@ -247,8 +247,8 @@ func (f *fetch) step() {
 // read reads the locked offsets from the node's log. Sometimes the answer has no room for all records.
 func (f *fetch) read() {
 	room := f.maxRecords
-	if f.node.chance(8) {
-		room = 1 + f.node.rng.IntN(room)
+	if rng := f.node.stream("short fetches"); rng.chance(8) {
+		room = 1 + rng.IntN(room)
 	}
 	for i := range f.deliveries {
 		room -= f.readDelivery(&f.deliveries[i], room)

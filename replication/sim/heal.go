@@ -12,8 +12,9 @@ import (
 // the other faults. All nodes may then restart, and one may lose its disk. The cluster must repair each entry, without a
 // node that gives up its log, and without a deleted key that comes back.
 func (w *world) damageAll() {
-	lost := w.randomNode()
-	if w.rng.IntN(4) > 0 || !w.mayLose(lost) {
+	rng := w.stream("damage")
+	lost := rng.node()
+	if rng.IntN(4) > 0 || !w.mayLose(lost) {
 		lost = nil
 	}
 	limits := w.nodes[0].core.Catalog().Limits() // all nodes agree
@@ -22,7 +23,7 @@ func (w *world) damageAll() {
 		return // an entry may have no good copy that a node may use
 	}
 	// Earlier damage in an index or in a segment's header shows only in a restart, and may keep the log from being opened.
-	restart := w.rng.IntN(2) == 0 && !slices.ContainsFunc(w.nodes, func(n *node) bool { return n.damaged && !n.checkRepaired() })
+	restart := rng.IntN(2) == 0 && !slices.ContainsFunc(w.nodes, func(n *node) bool { return n.damaged && !n.checkRepaired() })
 	var damaged []storage.IndexRange
 	for _, n := range w.nodes {
 		damaged = n.damageEntries(damaged)
@@ -73,10 +74,11 @@ func (n *node) damageEntries(damaged []storage.IndexRange) []storage.IndexRange 
 	if err != nil {
 		n.violated("node %d: %v", n.id, err)
 	}
+	rng := n.stream("damage")
 	for range min(3, len(entries)-2) {
-		i := 1 + n.rng.IntN(len(entries)-2)
+		i := 1 + rng.IntN(len(entries)-2)
 		e := &entries[i]
-		r, at := storage.IndexRange{First: e.Entry.Index, Last: e.Entry.Index}, e.Position+n.rng.Int64N(e.Size)
+		r, at := storage.IndexRange{First: e.Entry.Index, Last: e.Entry.Index}, e.Position+rng.Int64N(e.Size)
 		if at < e.Position+entryHeaderBytes { // then the removed entries next to it are unknown, too
 			r = storage.IndexRange{First: entries[i-1].Entry.Index + 1, Last: entries[i+1].Entry.Index - 1}
 		}

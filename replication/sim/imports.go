@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"time"
@@ -18,10 +17,7 @@ import (
 
 // This file imports topics, and compares the committed batches with their source. See replication/IMPORT.md.
 
-// HasImports reports whether the run of a seed imports topics, if it has [Options.Imports] and no share groups.
-func HasImports(seed uint64) bool { return rand.New(rand.NewPCG(seed, 8)).IntN(4) == 0 }
-
-func (w *world) imports() bool { return w.opts.Imports && HasImports(w.opts.Seed) && !w.hasQueues() }
+func (w *world) imports() bool { return w.plan.imports }
 
 const (
 	// importedPrefix begins the names of imported topics and records.
@@ -52,20 +48,21 @@ func (s source) from(i int, offset uint64) []sourceBatch {
 
 // drawBatches returns the batches of a source's partition. Their names begin with prefix.
 func (w *world) drawBatches(prefix string) (batches []sourceBatch) {
-	count, old, stamped := 1+w.rng.IntN(40), w.rng.IntN(30), w.rng.IntN(6) > 0
+	rng := w.stream("imported records")
+	count, old, stamped := 1+rng.IntN(40), rng.IntN(30), rng.IntN(6) > 0
 	for end := uint64(0); len(batches) < count; {
-		offset := end + pick(w.rng, 0, 0, 0, 0, 0, 1, 2, w.rng.Uint64N(100))
-		if w.rng.IntN(30) == 0 || end == 0 && w.rng.IntN(3) == 0 {
+		offset := end + pick(rng, 0, 0, 0, 0, 0, 1, 2, rng.Uint64N(100))
+		if rng.IntN(30) == 0 || end == 0 && rng.IntN(3) == 0 {
 			offset += 1e12
 		}
-		records, keep := make([]batch.Record, 1+w.rng.IntN(5)), []bool{}
+		records, keep := make([]batch.Record, 1+rng.IntN(5)), []bool{}
 		for i := range records {
-			age := pick(w.rng, ancient, w.between(0, 20*time.Second), -w.between(0, 20*time.Second))
+			age := pick(rng, ancient, rng.between(0, 20*time.Second), -rng.between(0, 20*time.Second))
 			if len(batches) < old {
 				age = ancient
 			}
 			records[i] = w.drawRecord(fmt.Sprint(prefix, offset+uint64(i)), age, stamped)
-			keep = append(keep, w.rng.IntN(4) > 0)
+			keep = append(keep, rng.IntN(4) > 0)
 		}
 		body, err := batch.Retain(nil, batch.Append(nil, records, 1), keep)
 		if err != nil {
@@ -81,12 +78,13 @@ func (w *world) drawBatches(prefix string) (batches []sourceBatch) {
 }
 
 func (w *world) drawRecord(name string, age time.Duration, stamped bool) batch.Record {
-	r := batch.Record{Timestamp: -1, Key: fmt.Appendf(nil, "key %d", w.rng.IntN(30)), Headers: []batch.RecordHeader{{Key: []byte("name"), Value: []byte(name)}}}
+	rng := w.stream("imported records")
+	r := batch.Record{Timestamp: -1, Key: fmt.Appendf(nil, "key %d", rng.IntN(30)), Headers: []batch.RecordHeader{{Key: []byte("name"), Value: []byte(name)}}}
 	if stamped {
 		r.Timestamp = wallTime(w.now - age).UnixMilli()
 	}
-	if w.rng.IntN(5) > 0 { // otherwise it is a tombstone
-		r.Value = make([]byte, pick(w.rng, 1, 1, 1, w.rng.IntN(3000)))
+	if rng.IntN(5) > 0 { // otherwise it is a tombstone
+		r.Value = make([]byte, pick(rng, 1, 1, 1, rng.IntN(3000)))
 	}
 	w.sent[name] = w.now
 	return r
@@ -99,11 +97,12 @@ func (w *world) startImporters() {
 	if !w.imports() {
 		return
 	}
-	for range 1 + w.rng.IntN(2) {
-		m := importer{&client{world: w, id: len(w.clients)}}
-		m.afterRequest = func() { w.after(w.between(0, 300*time.Millisecond), m.step) }
+	rng := w.stream("importers")
+	for range 1 + rng.IntN(2) {
+		m := importer{&client{world: w, rng: rng, id: len(w.clients)}}
+		m.afterRequest = func() { w.after(rng.between(0, 300*time.Millisecond), m.step) }
 		w.clients = append(w.clients, m.client)
-		w.after(w.between(0, time.Second), m.step)
+		w.after(rng.between(0, time.Second), m.step)
 	}
 }
 
@@ -306,7 +305,7 @@ func (n *node) readImported() {
 	if len(imported) == 0 || !n.modelled() || n.damaged || n.fault.powerOff {
 		return
 	}
-	p := pick(n.rng, imported...)
+	p := pick(n.stream("reads of imports"), imported...)
 	if u, err := n.core.Catalog().Usage(p.number); err == nil {
 		if err := n.checkVisible(p, u, u.Start); err != nil && !errors.Is(err, catalog.ErrIncomplete) && !n.mayFail(err) {
 			n.violated("node %d: read imported partition %d: %v", n.id, p.number, err)

@@ -14,16 +14,16 @@ import (
 // This file compares a node's readers and files with the model of transactions.
 
 // readCommitted reads a random partition, or the whole log, from a random offset on.
-func (n *node) readCommitted() {
+func (n *node) readCommitted(rng *stream) {
 	if !n.modelled() || len(n.live) == 0 {
 		return
 	}
-	p := n.live[n.rng.IntN(len(n.live))]
+	p := n.live[rng.IntN(len(n.live))]
 	var err error
-	if n.rng.IntN(8) == 0 {
-		err = n.checkEntries(n.rng.Uint64N(n.log.EndOffset() + 1))
+	if rng.IntN(8) == 0 {
+		err = n.checkEntries(rng.Uint64N(n.log.EndOffset() + 1))
 	} else if u, unknown := n.core.Catalog().Usage(p.number); unknown == nil {
-		err = n.checkVisible(p, u, max(u.Start, n.rng.Uint64N(u.End+1)))
+		err = n.checkVisible(p, u, max(u.Start, rng.Uint64N(u.End+1)))
 	}
 	if err != nil && !n.damaged && !errors.Is(err, catalog.ErrIncomplete) && !n.mayFail(err) {
 		n.violated("node %d: read committed records: %v", n.id, err)
@@ -185,7 +185,7 @@ func (n *node) afterWrite(w *core.Write, purged uint64) {
 	if first, _ := w.Span(); raised || first > 0 && first <= purged {
 		n.checkPurged()
 	}
-	if raised && n.plan.bitFlips > 0 && n.chance(2) && !n.damaged && n.fault == (fault{}) && n.mayLose(n) {
+	if raised && n.plan.bitFlips > 0 && n.stream("damage").chance(2) && !n.damaged && n.fault == (fault{}) && n.mayLose(n) {
 		n.damageEntries(nil)
 	}
 }

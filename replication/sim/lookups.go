@@ -72,7 +72,7 @@ func (n *node) checkBatch(s span, r *record) error {
 
 // checkLookups makes a random search for a random record.
 func (n *node) checkLookups() {
-	spans, rng := n.tieredSpans(), n.bucket.rng
+	spans, rng := n.tieredSpans(), n.stream("lookups")
 	if len(spans) == 0 || n.damaged {
 		return
 	}
@@ -140,7 +140,7 @@ func (n *node) checkTerm(s span, r *record) error {
 // checkMerged merges a partition from a record on with another tiered one, if there is any.
 func (n *node) checkMerged(s span, r *record) error {
 	ranges := []storage.PartitionRange{{Partition: s.number, Offset: r.offset, End: s.End}}
-	if other := pick(n.bucket.rng, n.tieredSpans()...); other.partition != s.partition {
+	if other := pick(n.stream("lookups"), n.tieredSpans()...); other.partition != s.partition {
 		ranges = append(ranges, storage.PartitionRange{Partition: other.number, Offset: other.Start, End: other.End})
 	}
 	runs, lease, err := n.reader().Merged(slices.Clone(ranges), storage.Limit{Bytes: 8000})

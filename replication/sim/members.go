@@ -26,9 +26,6 @@ const (
 	groupSize   = 3
 )
 
-// HasMembers reports whether the run of a seed has groups with the consumer protocol.
-func HasMembers(seed uint64) bool { return seed%GroupSeeds == 1 }
-
 // memberGroup is what the simulator knows about a group.
 type memberGroup struct {
 	members []*member
@@ -52,19 +49,19 @@ type member struct {
 }
 
 func (w *world) startMembers() {
-	if w.opts.NewGroups == nil || !HasMembers(w.opts.Seed) {
+	if w.plan.groups != consumerGroups {
 		return
 	}
 	for number := range Timeouts {
 		g := &memberGroup{takers: map[TopicPartition]*member{}}
 		for i := range groupSize {
-			m := &member{client: &client{world: w, id: len(w.clients), waiting: true}, group: g}
+			m := &member{client: &client{world: w, rng: w.stream("members"), id: len(w.clients), waiting: true}, group: g}
 			m.request = Heartbeat{Group: number, Member: fmt.Sprint("m", i), Full: true, Assignor: []string{"uniform", "uniform", "range"}[number]}
 			if i == 0 {
 				m.request.Instance = "static"
 			}
 			w.clients, g.members = append(w.clients, m.client), append(g.members, m)
-			w.after(w.between(0, 2*time.Second), m.next)
+			w.after(m.rng.between(0, 2*time.Second), m.next)
 		}
 	}
 }
@@ -85,11 +82,11 @@ func (m *member) next() {
 		m.rejoin()
 	case len(m.owned) > 0 && (m.now > m.live || m.rng.IntN(4) == 0):
 		m.commit()
-	case changes && m.chance(60):
-		m.after(m.between(0, 2*Timeouts[m.request.Group]), m.next) // it hangs
-	case changes && m.chance(40):
+	case changes && m.rng.chance(60):
+		m.after(m.rng.between(0, 2*Timeouts[m.request.Group]), m.next) // it hangs
+	case changes && m.rng.chance(40):
 		m.leave()
-	case changes && m.chance(30):
+	case changes && m.rng.chance(30):
 		m.request.Pattern, m.request.Full = !m.request.Pattern, true
 		m.beat()
 	default:
@@ -97,13 +94,13 @@ func (m *member) next() {
 	}
 }
 
-func (m *member) rest() { m.after(m.between(0, 600*time.Millisecond), m.next) }
+func (m *member) rest() { m.after(m.rng.between(0, 600*time.Millisecond), m.next) }
 
 // retry follows a failed request. Like real clients, the member then sends all fields.
 func (m *member) retry() {
 	m.request.Full = true
 	m.target++
-	m.after(m.between(0, 200*time.Millisecond), m.next)
+	m.after(m.rng.between(0, 200*time.Millisecond), m.next)
 }
 
 func (m *member) dropAll() { m.owned, m.pending, m.live, m.group.stable = nil, nil, 0, false }
@@ -204,9 +201,9 @@ func (m *member) accept(a Assignment, sent time.Duration, current bool) {
 
 // applyLater lets the member's program take the next assignment, which a slow one does only after further heartbeats.
 func (m *member) applyLater() {
-	delay := m.between(0, 50*time.Millisecond)
-	if m.chance(4) {
-		delay = m.between(0, 5*time.Second)
+	delay := m.rng.between(0, 50*time.Millisecond)
+	if m.rng.chance(4) {
+		delay = m.rng.between(0, 5*time.Second)
 	}
 	m.after(delay, func() {
 		if len(m.pending) == 0 || m.now > m.live || m.gone {

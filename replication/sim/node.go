@@ -83,7 +83,7 @@ func (w *world) newNode(id core.NodeID) *node {
 	n := &node{world: w, id: id, disk: vfs.NewMem(), rate: 1, joins: int(id) > w.plan.founders, address: fmt.Sprintf("node%d:1", id)}
 	n.durableState = newDurableState()
 	if w.plan.drift > 0 {
-		n.rate += float64(w.rng.IntN(2*w.plan.drift+1)-w.plan.drift) / 100
+		n.rate += float64(w.stream("drift").IntN(2*w.plan.drift+1)-w.plan.drift) / 100
 	}
 	return n
 }
@@ -124,7 +124,7 @@ func (n *node) inject(op vfs.Op, name string) error {
 	if f.powerOff {
 		return errPowerOff
 	}
-	if f.full && (op == vfs.OpAllocate || op == vfs.OpCreate || op == vfs.OpWrite && n.rng.IntN(2) == 0) {
+	if f.full && (op == vfs.OpAllocate || op == vfs.OpCreate || op == vfs.OpWrite && n.stream("writes to full disks").IntN(2) == 0) {
 		n.diskFailed = true
 		n.stats.FullDisks++
 		return syscall.ENOSPC
@@ -165,7 +165,7 @@ func (n *node) boot() {
 	n.core, err = core.New(core.Config{
 		Self: n.id, Nodes: nodes, Join: n.joins, Preferred: preferred, Static: n.plan.static && !n.joins, Quorum: n.plan.quorum,
 		MaxLag: maxLag, RecentBytes: n.plan.recentBytes, CheckpointBytes: n.plan.checkpoint, ElectionTicks: electionTicks, ReportTicks: reportTicks, TimeoutTicks: timeoutTicks,
-		Log: log, Rand: rand.New(rand.NewPCG(n.rng.Uint64(), 2)), ReservedTopics: reserved,
+		Log: log, Rand: rand.New(rand.NewPCG(n.stream("cores").Uint64(), 2)), ReservedTopics: reserved,
 		Defaults: n.plan.defaults(), RetentionTicks: 10, AwayTicks: n.plan.away, Hold: n.hold(), SegmentBytes: storage.MinSegmentBytes,
 		Now: func() (unix, uptime time.Duration) { return epoch + n.now + n.clockError, n.now + 1 },
 	})
@@ -183,9 +183,9 @@ func (n *node) boot() {
 		Compacted: cleaner.Compacted{Index: n.core.Compacted().Compacted, Since: n.core.Compacted().Since}})
 	n.startUploader()
 	n.later(n.period(), n.tick)
-	n.later(n.between(0, time.Second), n.clean)
+	n.later(n.stream("cleaning").between(0, time.Second), n.clean)
 	if n.plan.bitFlips > 0 {
-		n.later(n.between(0, time.Second), n.scrub)
+		n.later(n.stream("scrubs").between(0, time.Second), n.scrub)
 	}
 	if n.transacts() {
 		n.core.SetRoom(n.room)
@@ -226,7 +226,7 @@ func (n *node) period() time.Duration { return time.Duration(float64(tick) / n.r
 
 func (n *node) tick() {
 	n.ex.Advance(tick)
-	if n.rng.IntN(3) == 0 {
+	if n.stream("background work").IntN(3) == 0 {
 		n.ex.Step()
 	}
 	n.tickCore()
@@ -271,7 +271,7 @@ func (n *node) handleReady() {
 		n.cleaner.Replaced(out.Replaced)
 	}
 	for _, r := range out.Repairs {
-		n.later(n.between(0, n.plan.writeTime), func() { n.repair(r) })
+		n.later(n.stream("disk latency").between(0, n.plan.writeTime), func() { n.repair(r) })
 	}
 	n.checkNode()
 	for _, a := range out.Appends {
@@ -319,7 +319,7 @@ func (n *node) feed(m *core.Message) {
 		return
 	}
 	f.queued++
-	f.until = max(f.until, n.now) + n.between(0, n.plan.writeTime/10)
+	f.until = max(f.until, n.now) + n.stream("disk latency").between(0, n.plan.writeTime/10)
 	lost := f.lost
 	n.later(f.until-n.now, func() {
 		f.queued--
@@ -360,8 +360,8 @@ func (n *node) load(m *core.Message) {
 
 // clean runs the cleaner, and carries out what the core asks of it.
 func (n *node) clean() {
-	if n.chance(10) && n.plan.crashes > 0 {
-		n.fault.countdown, n.fault.once = 1+n.rng.IntN(30), false
+	if rng := n.stream("crashes while cleaning"); rng.chance(10) && n.plan.crashes > 0 {
+		n.fault.countdown, n.fault.once = 1+rng.IntN(30), false
 	}
 	before, size := n.cleaner.Compacted(), n.log.Metrics().EntryBytes
 	err := n.cleaner.Run()
@@ -393,11 +393,11 @@ func (n *node) clean() {
 		}
 	}
 	pause := 2 * time.Second
-	if n.transacts() && n.chance(15) && n.now < n.opts.Duration-5*pause { // the node keeps aborted batches longer than the others
+	if n.transacts() && n.stream("cleaning").chance(15) && n.now < n.opts.Duration-5*pause { // the node keeps aborted batches longer than the others
 		pause *= 5
 	}
 	n.checkGaps()
-	n.later(n.between(0, pause), n.clean)
+	n.later(n.stream("cleaning").between(0, pause), n.clean)
 	n.handleReady()
 }
 
@@ -461,14 +461,15 @@ func (n *node) failed(err error) {
 
 // startWrites starts all writes that may start now. The oldest one finishes first.
 func (n *node) startWrites() {
+	rng := n.stream("crashes while truncating")
 	for n.started < len(n.writes) {
 		w := n.writes[n.started]
 		if w.Exclusive() && n.started > 0 {
 			return
 		}
 		n.writeStarted(w)
-		if w.Truncates() && n.plan.crashes > 0 && n.chance(3) {
-			n.fault.countdown, n.fault.once = 1+n.rng.IntN(30), false
+		if w.Truncates() && n.plan.crashes > 0 && rng.chance(3) {
+			n.fault.countdown, n.fault.once = 1+rng.IntN(30), false
 		}
 		if err := w.Begin(n.log); err != nil {
 			n.failed(err)
@@ -481,12 +482,12 @@ func (n *node) startWrites() {
 }
 
 func (n *node) scheduleFinish() {
-	d := n.between(0, n.plan.writeTime)
+	d := n.stream("disk latency").between(0, n.plan.writeTime)
 	if !n.writes[0].Changes() {
 		d = 0
 	}
-	if n.chance(n.plan.stall) {
-		d = n.between(0, 5*time.Second)
+	if rng := n.stream("stalled writes"); rng.chance(n.plan.stall) {
+		d = rng.between(0, 5*time.Second)
 		n.stats.Stalls++
 	}
 	n.later(d, n.finishWrite)
@@ -523,7 +524,7 @@ func (n *node) endProcess() {
 	n.core, n.log, n.cleaner, n.ex, n.writes, n.started = nil, nil, nil, nil, nil, 0
 	n.groups = nil
 	n.fault.countdown, n.fault.powerOff = 0, false
-	n.after(n.between(0, 3*time.Second), n.boot)
+	n.after(n.stream("boots").between(0, 3*time.Second), n.boot)
 }
 
 // shutDown stops the process gracefully.
@@ -555,7 +556,7 @@ func (n *node) kill() {
 
 // crash is a power failure. Each sector that was not synced may be lost.
 func (n *node) crash() {
-	rng := n.rng
+	rng := n.stream("lost sectors").Rand
 	if rng.IntN(4) == 0 {
 		rng = nil // all of them are lost
 	}
@@ -583,7 +584,8 @@ func (n *node) flip() {
 	}
 	n.disk.Inject(nil)
 	defer n.disk.Inject(n.inject)
-	name := dir + "/" + names[n.rng.IntN(len(names))]
+	rng := n.stream("flipped bits")
+	name := dir + "/" + names[rng.IntN(len(names))]
 	f, err := n.disk.Open(name, true)
 	if err != nil {
 		return
@@ -592,14 +594,14 @@ func (n *node) flip() {
 	if err != nil || size == 0 {
 		return
 	}
-	at := n.rng.Int64N(size)
-	if b := make([]byte, size); n.rng.IntN(2) == 0 { // near the end of the data
+	at := rng.Int64N(size)
+	if b := make([]byte, size); rng.IntN(2) == 0 { // near the end of the data
 		_, _ = f.ReadAt(b, 0)
 		used := len(bytes.TrimRight(b, "\x00"))
-		at = int64(max(0, used-1-n.rng.IntN(1000)))
+		at = int64(max(0, used-1-rng.IntN(1000)))
 	}
 	n.flipAt(f, name, at)
-	if n.core != nil && n.rng.IntN(3) == 0 {
+	if n.core != nil && rng.IntN(3) == 0 {
 		n.crash()
 	}
 }
@@ -608,7 +610,7 @@ func (n *node) flip() {
 func (n *node) flipAt(f vfs.File, name string, at int64) {
 	var b [1]byte
 	_, _ = f.ReadAt(b[:], at)
-	b[0] ^= 1 << n.rng.IntN(8)
+	b[0] ^= 1 << n.stream("flipped bits").IntN(8)
 	_, _ = f.WriteAt(b[:], at)
 	_ = f.Sync()
 	_ = f.Close()
@@ -620,19 +622,19 @@ func (n *node) flipAt(f vfs.File, name string, at int64) {
 // send sends a message, which may be lost, delayed or duplicated.
 func (w *world) send(m *core.Message) {
 	w.stats.Messages++
-	if w.chance(w.plan.loss) || w.blocked[[2]core.NodeID{m.From, m.To}] {
+	if w.stream("lost messages").chance(w.plan.loss) || w.blocked[[2]core.NodeID{m.From, m.To}] {
 		w.stats.Lost++
 		return
 	}
 	n := 1
-	if w.chance(w.plan.double) {
+	if w.stream("duplicate messages").chance(w.plan.double) {
 		n = 2
 		w.stats.Doubled++
 	}
 	for range n {
-		d := w.between(0, w.plan.delay)
-		if w.chance(w.plan.late) {
-			d = w.between(0, 3*time.Second)
+		d := w.stream("network latency").between(0, w.plan.delay)
+		if rng := w.stream("late messages"); rng.chance(w.plan.late) {
+			d = rng.between(0, 3*time.Second)
 			w.stats.Delayed++
 		}
 		w.after(d, func() { w.deliver(m) })

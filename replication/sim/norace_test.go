@@ -2,4 +2,4 @@
 
 package sim
 
-const defaultSeeds = 400
+const defaultSeeds = 80

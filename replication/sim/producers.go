@@ -18,13 +18,7 @@ const (
 	transactionalIDs = 3
 )
 
-// HasTransactions reports whether the run of a seed has transactions, if it has [Options.NewGroups]. Of 16 seeds, 5 have them.
-// One of these also has consumers, and another one has share groups.
-func HasTransactions(seed uint64) bool {
-	return slices.Contains([]uint64{0, 2, 6, 10, 15}, seed%(4*GroupSeeds))
-}
-
-func (w *world) transacts() bool { return w.opts.NewGroups != nil && HasTransactions(w.opts.Seed) }
+func (w *world) transacts() bool { return w.plan.transactions }
 
 // transactor is a client that runs one transaction after another, until the faults are over.
 type transactor struct {
@@ -40,15 +34,15 @@ func (w *world) startTransactions() {
 	if !w.transacts() {
 		return
 	}
-	for i := range transactionalIDs + w.rng.IntN(3)/2 { // two clients may compete for an id
+	for i := range transactionalIDs + w.stream("transactors").IntN(3)/2 { // two clients may compete for an id
 		w.startTransactor(Request{ID: groups + i%transactionalIDs, Producer: NoProducer, NewID: -1})
 	}
-	w.every(300*time.Millisecond, w.createTable)
-	w.every(time.Second, func() { w.atEachLeader((*client).fetchOutputOffset) })
-	w.everyRandomNode(300*time.Millisecond, (*node).readCommitted)
-	w.every(2*w.plan.fullDisks, func() {
-		w.setRoom(core.RoomForReserved + core.Room(w.rng.IntN(2)))
-		w.after(w.between(0, 3*time.Second), func() {
+	w.every("table", 300*time.Millisecond, w.createTable)
+	w.every("output offsets", time.Second, func(rng *stream) { w.atEachLeader(rng, (*client).fetchOutputOffset) })
+	w.everyRandomNode("committed reads", 300*time.Millisecond, (*node).readCommitted)
+	w.every("low disk space", 2*w.plan.fullDisks, func(rng *stream) {
+		w.setRoom(core.RoomForReserved + core.Room(rng.IntN(2)))
+		w.after(rng.between(0, 3*time.Second), func() {
 			if !w.faultsOver {
 				w.setRoom(core.RoomForAll)
 			}
@@ -72,21 +66,22 @@ func (w *world) setRoom(room core.Room) {
 }
 
 // createTable creates tableTopic and offsetsTopic, unless they exist.
-func (w *world) createTable() {
+func (w *world) createTable(rng *stream) {
 	if _, exists := w.catalog.Lookup(tableTopic); exists {
 		return
 	}
 	table := statelog.Creation(tableTopic)
 	table.Settings = append(table.Settings,
-		catalog.SettingValue{Setting: catalog.DeleteRetentionMillis, Value: []string{"0", "1000", "8000", "15000"}[w.rng.IntN(4)]},
+		catalog.SettingValue{Setting: catalog.DeleteRetentionMillis, Value: []string{"0", "1000", "8000", "15000"}[rng.IntN(4)]},
 		catalog.SettingValue{Setting: catalog.MaxCompactionLagMillis, Value: "3000"})
-	w.atEachLeader(func(c *client) { c.submit(core.NewChanges(statelog.Creation(offsetsTopic), table), func() {}) })
+	w.atEachLeader(rng, func(c *client) { c.submit(core.NewChanges(statelog.Creation(offsetsTopic), table), func() {}) })
 }
 
 func (w *world) startTransactor(identity Request) {
-	t := &transactor{client: &client{world: w, id: len(w.clients), sequences: map[*partition]int32{}}, identity: identity}
+	c := &client{world: w, rng: w.stream("transactors"), id: len(w.clients), sequences: map[*partition]int32{}}
+	t := &transactor{client: c, identity: identity}
 	w.clients, w.transactors = append(w.clients, t.client), append(w.transactors, t)
-	w.after(w.between(0, time.Second), t.step)
+	w.after(t.rng.between(0, time.Second), t.step)
 }
 
 // restartTransactors lets the producers of the former cluster try to continue in the new one.
@@ -110,14 +105,14 @@ func (t *transactor) call(op Op, serve handler, next func(error)) {
 		t.target = int(n.id) - 1
 	}
 	copies := 1
-	if t.chance(t.plan.double) || t.chance(30) {
+	if t.rng.chance(t.plan.double) || t.rng.chance(30) {
 		copies++
 		t.sendLate(serve, 3*time.Second)
 	}
 	if op == OpCommit || op == OpAbort {
 		t.ends += copies
 	}
-	retry := func() { t.after(t.between(0, 500*time.Millisecond), func() { t.call(op, serve, next) }) }
+	retry := func() { t.after(t.rng.between(0, 500*time.Millisecond), func() { t.call(op, serve, next) }) }
 	t.ask(func(n *node, answer func(func())) {
 		serve(n, func(err error) {
 			t.note("%d: answers %s of client %d: %v", n.id, op, t.id, err)
@@ -133,7 +128,7 @@ func (t *transactor) call(op Op, serve handler, next func(error)) {
 // sendLate sends a request that is delayed, and whose answer is lost.
 func (t *transactor) sendLate(serve handler, longest time.Duration) {
 	n := t.node()
-	n.later(t.between(0, t.between(0, longest)), func() {
+	n.later(t.rng.between(0, t.rng.between(0, longest)), func() {
 		if !t.faultsOver {
 			serve(n, func(error) {})
 			n.handleReady()
@@ -180,7 +175,7 @@ func (t *transactor) refused() {
 		t.init()
 	default:
 		t.identity.Producer = NoProducer
-		t.after(t.between(0, time.Second), t.step)
+		t.after(t.rng.between(0, time.Second), t.step)
 	}
 }
 
@@ -188,17 +183,17 @@ func (t *transactor) refused() {
 func (t *transactor) think() {
 	switch k := t.rng.IntN(24); {
 	case k > 1 || len(t.acked) == 0:
-		t.after(t.between(0, 100*time.Millisecond), t.step)
+		t.after(t.rng.between(0, 100*time.Millisecond), t.step)
 	case k == 0:
-		t.after(t.between(0, 5*time.Second), t.step)
+		t.after(t.rng.between(0, 5*time.Second), t.step)
 	default:
-		t.after(t.between(t.identity.Timeout/3, t.identity.Timeout), func() { t.end(OpCommit) })
+		t.after(t.rng.between(t.identity.Timeout/3, t.identity.Timeout), func() { t.end(OpCommit) })
 	}
 }
 
 func (t *transactor) step() {
 	switch k := t.rng.IntN(20); {
-	case t.identity.Producer == NoProducer || t.chance(40):
+	case t.identity.Producer == NoProducer || t.rng.chance(40):
 		t.init()
 	case k < 10 || len(t.acked) == 0 && k < 17:
 		t.produce()

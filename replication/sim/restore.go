@@ -57,11 +57,12 @@ type target struct {
 
 // someTarget returns a random point, which is mostly recent.
 func (b *bucketService) someTarget() (t target) {
-	switch b.rng.IntN(4) {
+	rng := b.stream("restores")
+	switch rng.IntN(4) {
 	case 0:
-		t.Time = wallTime(b.now - b.between(0, b.keep+b.interval)).Truncate(time.Millisecond)
+		t.Time = wallTime(b.now - rng.between(0, b.keep+b.interval)).Truncate(time.Millisecond)
 	case 1:
-		t.Before = uint64(1 + max(b.rng.IntN(len(b.records)+1), b.rng.IntN(len(b.records)+1)))
+		t.Before = uint64(1 + max(rng.IntN(len(b.records)+1), rng.IntN(len(b.records)+1)))
 	case 2:
 		for _, p := range b.partitions {
 			if p.deleted <= t.index {
@@ -92,7 +93,7 @@ func (b *bucketService) restore(objects store, disk *vfs.Mem, until rebuild.Poin
 		return r, err
 	}
 	o := rebuild.Options{
-		Until: until, FS: disk, SegmentBytes: storage.MinSegmentBytes, Rand: rand.New(rand.NewPCG(b.rng.Uint64(), 3)),
+		Until: until, FS: disk, SegmentBytes: storage.MinSegmentBytes, Rand: rand.New(rand.NewPCG(b.stream("cores").Uint64(), 3)),
 		Now: func() time.Time { return wallTime(b.now) }, Executor: executor.NewManual(time.Unix(1, 0).Add(b.now)),
 	}
 	r.id, err = rebuild.Restore(ctx, r.plan, repository.Transfer{}, dir, o, func(s *rebuild.Source) error {
@@ -323,7 +324,8 @@ func confirmedIn(objects store, damaged string) (index uint64) {
 // nil if the new cluster must begin with an old disk.
 func (w *world) restoreCluster() *node {
 	b := w.bucket
-	if b == nil || b.rng.IntN(4) == 0 {
+	rng := w.stream("disaster")
+	if b == nil || rng.IntN(4) == 0 {
 		return nil
 	}
 	c, until := b.checkContents(), b.someTarget().Point
@@ -336,14 +338,14 @@ func (w *world) restoreCluster() *node {
 	machine := &node{world: w, disk: vfs.NewMem()}
 	var r restored
 	for done := false; !done; {
-		machine.fault = fault{countdown: pick(b.rng, 0, 1+b.rng.IntN(300))}
+		machine.fault = fault{countdown: pick(rng, 0, 1+rng.IntN(300))}
 		machine.disk.Inject(machine.inject)
 		var err error
 		r, err = b.restore(b.objects, machine.disk, until)
 		machine.disk.Inject(nil)
 		if done = !machine.fault.powerOff; !done {
 			w.stats.InterruptedRestores++
-			machine.disk = machine.disk.Crash(b.rng)
+			machine.disk = machine.disk.Crash(rng.Rand)
 			_, err = rebuild.Resume(machine.disk, dir)
 			done = rebuild.CheckVacant(machine.disk, dir) != nil
 		}

@@ -17,7 +17,7 @@ type sharedEntry struct {
 }
 
 // shares reports whether independent batches share entries in this run.
-func (w *world) shares() bool { return w.opts.Seed%3 == 1 }
+func (w *world) shares() bool { return w.plan.sharedEntries }
 
 // appendShared passes an append with batches to the core. In some runs, an independent one waits for others first.
 func (n *node) appendShared(a *core.Append) {
@@ -36,7 +36,7 @@ func (n *node) appendShared(a *core.Append) {
 		if n.transacts() { // a transaction needs several entries
 			wait /= 3
 		}
-		n.later(n.between(0, wait), func() {
+		n.later(n.stream("shared entries").between(0, wait), func() {
 			if n.shared == e {
 				n.proposeShared()
 				n.handleReady()

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"flag"
+	"runtime/debug"
 	"testing"
 	"time"
 
@@ -9,9 +10,15 @@ import (
 )
 
 var (
-	simSeeds = flag.Uint64("sim.seeds", defaultSeeds, "number of seeds that TestSeeds runs")
-	simSeed  = flag.Uint64("sim.seed", 0, "run only this seed in TestSeeds, and log all events")
+	simSeeds   = flag.Uint64("sim.seeds", defaultSeeds, "number of seeds that TestSeeds runs")
+	simSeed    = flag.Uint64("sim.seed", 0, "run only this seed in TestSeeds, and log all events")
+	simProfile = flag.String("sim.profile", "", "the profile for -sim.seed")
 )
+
+func TestMain(m *testing.M) {
+	debug.SetGCPercent(800) // the heap is small, so this doubles the speed
+	m.Run()
+}
 
 // logged is a Writer to a test's log.
 type logged struct{ t *testing.T }
@@ -24,14 +31,14 @@ func (l logged) Write(p []byte) (int, error) {
 // TestSeeds runs simulations. An error names its seed, which -sim.seed repeats.
 func TestSeeds(t *testing.T) {
 	if *simSeed != 0 {
-		r, err := Run(Options{Seed: *simSeed, Log: logged{t}, Buckets: true, Imports: true})
+		r, err := Run(Options{Seed: *simSeed, Profile: *simProfile, Duration: 30 * time.Second, Log: logged{t}})
 		require.NoError(t, err)
 		t.Logf("%+v", r)
 		return
 	}
 	var sum Stats
 	for seed := uint64(1); seed <= *simSeeds; seed++ {
-		r, err := Run(Options{Seed: seed, Duration: 30 * time.Second, Buckets: true, Imports: true})
+		r, err := Run(Options{Seed: seed, Duration: 30 * time.Second})
 		if err != nil {
 			t.Error(err)
 		}
@@ -42,9 +49,32 @@ func TestSeeds(t *testing.T) {
 
 func TestSameSeedGivesTheSameTrace(t *testing.T) {
 	for seed := uint64(1); seed <= 6; seed++ {
-		one, err1 := Run(Options{Seed: seed, Duration: 20 * time.Second, Buckets: true, Imports: true})
-		two, err2 := Run(Options{Seed: seed, Duration: 20 * time.Second, Buckets: true, Imports: true})
+		one, err1 := Run(Options{Seed: seed, Duration: 20 * time.Second})
+		two, err2 := Run(Options{Seed: seed, Duration: 20 * time.Second})
 		require.Equal(t, err1, err2)
 		require.Equal(t, one, two)
 	}
+}
+
+// The times of a fault depend neither on other streams, nor on how many values the fault itself draws.
+func TestStreamsAreIndependent(t *testing.T) {
+	crashTimes := func(seed uint64, extraDraws int) (times []time.Duration) {
+		w := &world{opts: Options{Seed: seed}, streams: map[string]*stream{}}
+		w.every("crashes", time.Second, func(rng *stream) {
+			times = append(times, w.now)
+			for range extraDraws {
+				rng.Uint64()
+				w.stream("lost messages").Uint64()
+			}
+		})
+		w.runUntil(time.Minute)
+		return times
+	}
+	require.Equal(t, crashTimes(1, 0), crashTimes(1, 3))
+	require.NotEqual(t, crashTimes(1, 0), crashTimes(2, 0))
+}
+
+func TestUnknownProfile(t *testing.T) {
+	_, err := Run(Options{Profile: "bogus"})
+	require.ErrorContains(t, err, `profile "bogus": must be one of`)
 }

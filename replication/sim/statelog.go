@@ -23,9 +23,10 @@ type stateNode struct{ *node }
 
 // resume calls do as the next step of a goroutine. It may stall while the core and the cleaner continue.
 func (n *node) resume(do func()) {
-	d := n.between(0, 10*time.Millisecond)
-	if n.chance(n.plan.stall) {
-		d = n.between(0, 4*time.Second)
+	rng := n.stream("goroutines")
+	d := rng.between(0, 10*time.Millisecond)
+	if rng.chance(n.plan.stall) {
+		d = rng.between(0, 4*time.Second)
 		if n.plan.transfers > 0 { // another node leads for a part of the stall
 			n.after(0, func() { n.transferTo(0) })
 			n.after(d/2, func() { n.transferTo(n.id) })
@@ -72,7 +73,7 @@ func (n stateNode) Read(apply func(*storage.Record) error, done func(end uint64,
 	offset, applied := u.Start, u.Start
 	var step func()
 	step = func() {
-		end := min(offset+1+n.rng.Uint64N(u.End+1), u.End)
+		end := min(offset+1+n.stream("loads of groups").Uint64N(u.End+1), u.End)
 		for r, failed := range n.reader().Records(context.Background(), topic.Partitions[0], offset, end, readpath.Unreserved) {
 			err = failed
 			if err == nil {
@@ -134,7 +135,7 @@ func (n stateNode) Append(term, end uint64, change statelog.Change, done func(er
 		return
 	}
 	a := core.NewAppend(batches, bodies...)
-	a.Independent = n.transacts() || HasMembers(n.opts.Seed) || HasQueues(n.opts.Seed)
+	a.Independent = n.transacts() || n.plan.groups == consumerGroups || n.hasQueues()
 	a.Tag = func(a *core.Append) {
 		err := cmp.Or(a.Err, a.Batches[len(a.Batches)-1].Err)
 		if err == nil {

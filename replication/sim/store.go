@@ -72,18 +72,19 @@ func (r remote) request(what string, effect func()) error {
 	t := r.running
 	r.stats.BucketRequests++
 	r.pending++
-	fails := r.down() || r.chance(r.errors)
+	rng := r.stream("bucket errors")
+	fails := r.down() || rng.chance(r.errors)
 	delay, answer := r.latency(), r.latency()
 	r.note("task %d: %s, fails: %t", t.id, what, fails)
-	if t.node != nil && r.chance(r.deaths) {
-		r.after(r.between(0, delay+answer), t.killNode)
+	if deaths := r.stream("uploader deaths"); t.node != nil && deaths.chance(r.deaths) {
+		r.after(deaths.between(0, delay+answer), t.killNode)
 	}
 	answer += delay
 	if fails {
 		r.stats.BucketErrors++
-		switch k := r.rng.IntN(4); {
+		switch k := rng.IntN(4); {
 		case k == 0:
-			delay = answer + r.between(0, 15*time.Second)
+			delay = answer + rng.between(0, 15*time.Second)
 			r.stats.LateRequests++
 		case k > 1:
 			effect = func() {}
@@ -102,14 +103,15 @@ func (r remote) request(what string, effect func()) error {
 
 // latency returns the time that a request or its answer takes.
 func (r remote) latency() time.Duration {
-	if r.chance(r.slow) {
-		return r.between(0, 4*time.Second)
+	rng := r.stream("bucket latency")
+	if rng.chance(r.slow) {
+		return rng.between(0, 4*time.Second)
 	}
-	return r.between(0, 10*time.Millisecond)
+	return rng.between(0, 10*time.Millisecond)
 }
 
 func (r remote) Put(_ context.Context, key string, size int64, write func(io.Writer) error) error {
-	if n := r.running.node; n != nil && r.plan.bitFlips > 0 && r.chance(30) {
+	if n := r.running.node; n != nil && r.plan.bitFlips > 0 && r.stream("bit flips in uploads").chance(30) {
 		r.after(0, n.flipIfSpare)
 	}
 	r.running.sleep(r.latency()) // the log can change before write reads it
@@ -133,8 +135,8 @@ func (r remote) Get(ctx context.Context, key string, offset, length int64) (io.R
 	if err := r.request("get "+key, func() { body, missing = r.prefix.objects.Get(ctx, key, offset, length) }); err != nil {
 		return nil, err
 	}
-	if missing == nil && r.chance(r.errors) {
-		body = io.NopCloser(io.MultiReader(io.LimitReader(body, r.rng.Int64N(200)), iotest.ErrReader(io.ErrUnexpectedEOF)))
+	if rng := r.stream("bucket errors"); missing == nil && rng.chance(r.errors) {
+		body = io.NopCloser(io.MultiReader(io.LimitReader(body, rng.Int64N(200)), iotest.ErrReader(io.ErrUnexpectedEOF)))
 	}
 	return body, missing
 }
@@ -157,8 +159,8 @@ func (r remote) Delete(ctx context.Context, keys []string) error {
 	if t := r.running; t.listed > t.term && !strings.HasPrefix(keys[0], "head/") && !isTiered(keys[0]) {
 		r.violated("the leader of term %d deletes %s after a listing in term %d", t.term, keys[0], t.listed)
 	}
-	if r.chance(r.errors) { // only some of the objects are deleted
-		_ = r.Delete(ctx, keys[r.rng.IntN(len(keys)):])
+	if rng := r.stream("bucket errors"); rng.chance(r.errors) { // only some of the objects are deleted
+		_ = r.Delete(ctx, keys[rng.IntN(len(keys)):])
 		return errBucket
 	}
 	return r.request("delete "+strings.Join(keys, " "), func() {

@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"maps"
 	"math"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"time"
@@ -23,11 +22,6 @@ import (
 
 // This file tiers topics, and compares the objects in the bucket with the model. See replication/TIERING.md.
 
-// HasTiering reports whether the run of a seed has tiered topics, if it has [Options.Buckets].
-func HasTiering(seed uint64) bool {
-	return HasBucket(seed) && rand.New(rand.NewPCG(seed, 7)).IntN(4) > 0
-}
-
 // tierPlan is what a seed draws for its tiered topics. It is zero without them.
 type tierPlan struct{ objectBytes, blockBytes, cacheBytes int }
 
@@ -37,29 +31,28 @@ func isTiered(key string) bool { return strings.HasPrefix(key, "tier/") }
 
 // startTiering draws the plan, and starts the client that tiers topics.
 func (b *bucketService) startTiering() {
-	b.tierPlan = tierPlan{pick(b.rng, 500, 4000, 20_000), pick(b.rng, 1, 1000, 8000), pick(b.rng, 1, 10_000, 100_000)}
-	b.every(1500*time.Millisecond, b.alterTiering)
-	b.every(200*time.Millisecond, func() {
-		if n := pick(b.rng, b.nodes...); n.core != nil {
-			n.checkObjects()
-			n.checkLookups()
-		}
+	rng := b.stream("plan of tiering")
+	b.tierPlan = tierPlan{pick(rng, 500, 4000, 20_000), pick(rng, 1, 1000, 8000), pick(rng, 1, 10_000, 100_000)}
+	b.every("tiering", 1500*time.Millisecond, b.alterTiering)
+	b.everyRandomNode("lookups", 200*time.Millisecond, func(n *node, _ *stream) {
+		n.checkObjects()
+		n.checkLookups()
 	})
 }
 
 // alterTiering changes the tiering of a random topic. Mostly, it turns tiering on.
-func (b *bucketService) alterTiering() {
+func (b *bucketService) alterTiering(rng *stream) {
 	topics := slices.DeleteFunc(listTopics(b.catalog), func(t catalog.Topic) bool { return t.Name == offsetsTopic || t.Name == tableTopic })
 	leader, _, ok := b.leader()
 	if !ok || len(topics) == 0 {
 		return
 	}
-	topic := pick(b.rng, topics[0], pick(b.rng, topics...))
+	topic := pick(rng, topics[0], pick(rng, topics...))
 	values := map[catalog.Setting]string{
 		catalog.RemoteStorage: "true", catalog.RemoteCopyDisable: "false", catalog.CleanupPolicy: "delete",
-		catalog.LocalRetentionMillis: pick(b.rng, "0", "0", "2000", "-2"), catalog.LocalRetentionBytes: pick(b.rng, "0", "2000", "-2"),
+		catalog.LocalRetentionMillis: pick(rng, "0", "0", "2000", "-2"), catalog.LocalRetentionBytes: pick(rng, "0", "2000", "-2"),
 	}
-	switch b.rng.IntN(12) {
+	switch rng.IntN(12) {
 	case 0:
 		values = map[catalog.Setting]string{catalog.RemoteStorage: "false", catalog.RemoteDeleteOnDisable: "true"}
 	case 1:
@@ -80,7 +73,8 @@ func (b *bucketService) alterTiering() {
 // tierOptions returns the options of a new process's uploader.
 func (n *node) tierOptions() upload.TierOptions {
 	b := n.bucket
-	return upload.TierOptions{Leaving: n.cleaner.Leaving, MinWait: minBound, ObjectBytes: b.objectBytes, BlockBytes: b.blockBytes, FirstSerial: b.rng.Uint32()}
+	serial := n.stream("uploaders").Uint32()
+	return upload.TierOptions{Leaving: n.cleaner.Leaving, MinWait: minBound, ObjectBytes: b.objectBytes, BlockBytes: b.blockBytes, FirstSerial: serial}
 }
 
 // startTierer gives a new process its cache, and the task that moves records.
@@ -88,7 +82,7 @@ func (n *node) startTierer() {
 	const period = 500 * time.Millisecond
 	b, u := n.bucket, n.uploader
 	n.cache = b.newCache(nodeView{b.objects, b})
-	b.spawn(n, b.between(0, period), func(t *task) {
+	b.spawn(n, n.stream("uploaders").between(0, period), func(t *task) {
 		for {
 			if !u.Tier(context.Background()) {
 				t.sleep(period)

@@ -86,7 +86,7 @@ func (t *task) killNode() {
 		return
 	}
 	t.stats.UploaderDeaths++
-	if t.rng.IntN(2) == 0 {
+	if t.stream("uploader deaths").IntN(2) == 0 {
 		t.node.kill()
 	} else {
 		t.node.crash()
@@ -143,8 +143,9 @@ func (n uploadNode) Partitions() readpath.Reader { return n.reader() }
 func (n uploadNode) Append(_ context.Context, a *core.Append) error {
 	t := n.bucket.running
 	var delay time.Duration
-	if t.chance(10) { // other nodes may lead in the meantime
-		delay = t.between(0, 4*time.Second)
+	rng := n.stream("late objects")
+	if rng.chance(10) { // other nodes may lead in the meantime
+		delay = rng.between(0, 4*time.Second)
 	}
 	n.later(delay, func() {
 		n.append(a, func(*core.Append) { t.wakeAfter(0) })
@@ -155,7 +156,7 @@ func (n uploadNode) Append(_ context.Context, a *core.Append) error {
 }
 
 func (n uploadNode) Clocks(context.Context) (low, high int64) {
-	n.bucket.running.sleep(n.bucket.between(0, 10*time.Millisecond))
+	n.bucket.running.sleep(n.stream("uploaders").between(0, 10*time.Millisecond))
 	low, high, _ = n.core.Clocks()
 	return low, high
 }
@@ -173,9 +174,10 @@ func (n *node) startUploader() {
 		Parallel: b.parallel, Serial: true, PieceBytes: b.pieceBytes, Logger: slog.New(slog.DiscardHandler),
 	})
 	n.uploader = u
-	ship := func(ctx context.Context) { u.Ship(ctx, b.chance(100)) }
+	rng := n.stream("uploaders")
+	ship := func(ctx context.Context) { u.Ship(ctx, rng.chance(100)) }
 	for _, work := range []func(context.Context){ship, u.Maintain} {
-		b.spawn(n, b.between(0, u.Period()), func(t *task) {
+		b.spawn(n, rng.between(0, u.Period()), func(t *task) {
 			for {
 				t.term = uploadNode{n}.Term()
 				work(context.Background())

@@ -20,10 +20,7 @@ const (
 	poison = 40
 )
 
-// HasQueues reports whether the run of a seed has share groups, if it has [Options.NewGroups].
-func HasQueues(seed uint64) bool { return seed%GroupSeeds == 3 }
-
-func (w *world) hasQueues() bool { return w.opts.NewGroups != nil && HasQueues(w.opts.Seed) }
+func (w *world) hasQueues() bool { return w.plan.groups == shareGroups }
 
 // shareGroup is a share group with workers.
 type shareGroup struct {
@@ -47,7 +44,7 @@ func (w *world) startWorkers() {
 		g := &shareGroup{number: w.firstShareGroup + i}
 		for range workersPerGroup {
 			k := &worker{client: w.addWaitingClient(), group: g}
-			w.after(w.between(0, 2*time.Second), k.restart)
+			w.after(k.rng.between(0, 2*time.Second), k.restart)
 		}
 		auditor := w.addWaitingClient()
 		auditor.afterRequest = func() { w.after(300*time.Millisecond, func() { auditor.audit(g) }) }
@@ -56,7 +53,7 @@ func (w *world) startWorkers() {
 }
 
 func (w *world) addWaitingClient() *client {
-	c := &client{world: w, id: len(w.clients), waiting: true}
+	c := &client{world: w, rng: w.stream("workers"), id: len(w.clients), waiting: true}
 	w.clients = append(w.clients, c)
 	return c
 }
@@ -128,11 +125,11 @@ func (k *worker) next() {
 		k.ask(func(n *node, answer func(func())) {
 			n.append(core.NewChanges(statelog.Creation(offsetsTopic), outputs), func(*core.Append) { answer(k.retry) })
 		}, k.retry)
-	case k.chance(40): // it dies
+	case k.rng.chance(40): // it dies
 		k.endSession()
-		k.after(k.between(0, time.Second), k.restart)
-	case k.chance(40): // it hangs
-		k.after(k.between(0, 3*ShareGroups[k.group.number].Lock/2), k.fetch)
+		k.after(k.rng.between(0, time.Second), k.restart)
+	case k.rng.chance(40): // it hangs
+		k.after(k.rng.between(0, 3*ShareGroups[k.group.number].Lock/2), k.fetch)
 	default:
 		k.fetch()
 	}
@@ -142,7 +139,7 @@ func (k *worker) next() {
 func (k *worker) endSession() {
 	n, h := k.node(), k.holder
 	if k.rng.IntN(3) == 0 {
-		n.later(k.between(0, k.plan.delay), func() { n.endSession(k.group.number, h) })
+		n.later(k.rng.between(0, k.plan.delay), func() { n.endSession(k.group.number, h) })
 	}
 	k.holder.Session++
 }
@@ -151,7 +148,7 @@ func (k *worker) endSession() {
 func (k *worker) retry() {
 	k.endSession()
 	k.findLeader()
-	k.after(k.between(0, 300*time.Millisecond), k.next)
+	k.after(k.rng.between(0, 300*time.Millisecond), k.next)
 }
 
 func (k *worker) fetch() {
@@ -170,7 +167,7 @@ func (k *worker) fetch() {
 			}
 			answer(func() {
 				k.held = append(f.applied().jobs(Renew), got...)
-				k.after(k.between(0, pause), k.next)
+				k.after(k.rng.between(0, pause), k.next)
 			})
 		}
 		f.serve(n)
@@ -186,13 +183,13 @@ func (k *worker) decide() (all []Acks) {
 	for _, j := range k.held {
 		outcome := Accept
 		switch {
-		case k.chance(60):
+		case k.rng.chance(60):
 			continue
-		case j.offset%poison == 0 && !k.faultsOver || k.chance(15):
+		case j.offset%poison == 0 && !k.faultsOver || k.rng.chance(15):
 			outcome = Release
-		case k.chance(20):
+		case k.rng.chance(20):
 			outcome = Reject
-		case k.chance(10):
+		case k.rng.chance(10):
 			outcome = Renew
 		}
 		if len(all) == 0 || all[len(all)-1].Partition != j.partition {

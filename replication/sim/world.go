@@ -2,11 +2,9 @@ package sim
 
 import (
 	"crypto/rand"
-	"encoding/binary"
 	"fmt"
 	"hash/fnv"
 	"io"
-	mathrand "math/rand/v2"
 	"slices"
 	"sort"
 	"time"
@@ -18,7 +16,9 @@ import (
 // Options configure a run.
 type Options struct {
 	Seed uint64
-	// Nodes is the number of nodes, 1 to 7. Default: drawn from the seed.
+	// Profile is one of [Profiles]. Default: the seed decides all workloads and faults.
+	Profile string
+	// Nodes is the number of nodes, 1 to 7, unless the profile sets it. Default: drawn from the seed.
 	Nodes int
 	// Duration is the simulated time during which faults happen. Default: 60 s.
 	Duration time.Duration
@@ -26,10 +26,6 @@ type Options struct {
 	Log io.Writer
 	// NewGroups returns an empty machine of groups and transactions. Default: the runs have neither.
 	NewGroups func(MachineConfig) Groups
-	// Buckets gives some seeds a continuous backup: see [HasBucket]. That changes their runs.
-	Buckets bool
-	// Imports lets some seeds import topics: see [HasImports]. That changes their runs.
-	Imports bool
 }
 
 // violation is a broken promise that a run has found.
@@ -44,14 +40,14 @@ type Result struct {
 
 // world is the state of a run.
 type world struct {
-	opts  Options
-	rng   *mathrand.Rand
-	plan  plan
-	now   time.Duration
-	queue []event // sorted by time
-	count uint64  // number of events
-	trace uint64
-	stats Stats
+	opts    Options
+	streams map[string]*stream // by name
+	plan    plan
+	now     time.Duration
+	queue   []event // sorted by time
+	count   uint64  // number of events
+	trace   uint64
+	stats   Stats
 
 	nodes       []*node                 // by id, from 1
 	blocked     map[[2]core.NodeID]bool // from and to: messages between these nodes are lost
@@ -81,14 +77,6 @@ func (w *world) after(d time.Duration, do func()) {
 	w.queue = slices.Insert(w.queue, i, event{at, do})
 }
 
-// chance returns true once in n calls. It returns false if n is 0 and when the faults are over.
-func (w *world) chance(n int) bool { return n > 0 && !w.faultsOver && w.rng.IntN(n) == 0 }
-
-// between returns a random duration from a to b.
-func (w *world) between(a, b time.Duration) time.Duration {
-	return a + time.Duration(w.rng.Int64N(int64(b-a+1)))
-}
-
 // note adds a line to the trace.
 func (w *world) note(format string, args ...any) {
 	h := fnv.New64a()
@@ -105,18 +93,19 @@ func (w *world) violated(format string, args ...any) {
 	panic(violation{fmt.Errorf("seed %d, event %d, at %v: %s", w.opts.Seed, w.count, w.now, fmt.Sprintf(format, args...))})
 }
 
-// Run runs a simulation. The error is a broken promise. A process can run only one simulation at a time, because Run
-// replaces crypto/rand's Reader until it returns.
+// Run runs a simulation. The error is a broken promise, or an unknown profile. A process can run only one simulation at a
+// time, because Run replaces crypto/rand's Reader until it returns.
 func Run(o Options) (r Result, err error) {
 	if o.Duration == 0 {
 		o.Duration = time.Minute
 	}
-	var key [32]byte
-	binary.LittleEndian.PutUint64(key[:], o.Seed)
+	if o.Profile != "" && profiles[o.Profile] == nil {
+		return r, fmt.Errorf("profile %q: must be one of %v", o.Profile, Profiles())
+	}
 	before := rand.Reader
-	rand.Reader = mathrand.NewChaCha8(key) // raft draws its election timeouts from it
+	rand.Reader = newSource(o.Seed, "elections") // raft draws its election timeouts from it
 	defer func() { rand.Reader = before }()
-	w := &world{opts: o, rng: mathrand.New(mathrand.NewPCG(o.Seed, 1)), blocked: map[[2]core.NodeID]bool{}, producers: map[int64]bool{}}
+	w := &world{opts: o, streams: map[string]*stream{}, blocked: map[[2]core.NodeID]bool{}, producers: map[int64]bool{}}
 	w.checker, w.queueHistory, w.originals = newChecker(), newQueueHistory(), map[string]source{}
 	defer func() {
 		r = Result{w.trace, w.stats}
@@ -142,7 +131,7 @@ func (w *world) run() {
 		w.nodes = append(w.nodes, w.newNode(core.NodeID(id+1)))
 	}
 	for _, n := range w.nodes {
-		w.after(w.between(0, w.plan.startWithin), n.boot)
+		w.after(w.stream("boots").between(0, w.plan.startWithin), n.boot)
 	}
 	w.startClients()
 	w.startConsumers()
@@ -158,9 +147,9 @@ func (w *world) run() {
 // startClients starts new clients.
 func (w *world) startClients() {
 	for range w.plan.clients {
-		c := &client{world: w, id: len(w.clients), producer: -1}
+		c := &client{world: w, rng: w.stream("clients"), id: len(w.clients), producer: -1}
 		w.clients = append(w.clients, c)
-		w.after(w.between(0, time.Second), c.nextRequest)
+		w.after(c.rng.between(0, time.Second), c.nextRequest)
 	}
 	w.startMembers()
 	w.startWorkers()
@@ -200,7 +189,7 @@ func (w *world) converge() {
 	copied := len(w.nodes) < 3
 	for w.now < deadline {
 		w.runUntil(w.now + 100*time.Millisecond)
-		if x := w.randomNode(); !copied && w.probed && w.mayLose(x) {
+		if x := w.stream("last wipe").node(); !copied && w.probed && w.mayLose(x) {
 			x.wipe()
 			copied = true
 		}

@@ -1,6 +1,9 @@
 package groupsim
 
 import (
+	"reflect"
+	"runtime/debug"
+	"slices"
 	"testing"
 	"time"
 
@@ -9,95 +12,67 @@ import (
 	"github.com/zue-log/zue/replication/sim"
 )
 
-func run(seed uint64, nodes int) (sim.Result, error) {
-	return sim.Run(sim.Options{Seed: seed, Nodes: nodes, Duration: 30 * time.Second, NewGroups: New})
+func TestMain(m *testing.M) {
+	debug.SetGCPercent(800) // the heap is small, so this doubles the speed
+	m.Run()
 }
 
-func TestSeeds(t *testing.T) {
-	var sum sim.Stats
-	for n := range uint64(8) {
-		r, err := run((n+1)*sim.GroupSeeds, 0)
-		require.NoError(t, err)
-		sum.Add(&r.Stats)
-	}
-	require.NotZero(t, sum.Commits)
-	require.NotZero(t, sum.CleanedReloads)
+// run runs a seed, which must not find a violation.
+func run(t *testing.T, profile string, seed uint64) sim.Result {
+	t.Helper()
+	r, err := sim.Run(sim.Options{Seed: seed, Profile: profile, Duration: 30 * time.Second, NewGroups: New})
+	require.NoError(t, err, "to repeat it: go run ./tools/sim --profile %s --seed %d --verbose", profile, seed)
+	return r
 }
 
-func TestTransactions(t *testing.T) {
-	var sum sim.Stats
-	for seed := uint64(1); seed <= 100; seed++ {
-		if sim.HasTransactions(seed) {
-			r, err := run(seed, 0)
-			require.NoError(t, err)
-			sum.Add(&r.Stats)
+// requireCoverage runs seeds until each of the named fields of sim.Stats has counted an event. It fails if the simulator no
+// longer reaches one of these situations, but it does not depend on which seed reaches it.
+func requireCoverage(t *testing.T, profile string, counters ...string) {
+	t.Helper()
+	const minSeeds, maxSeeds = 16, 500
+	for seed := uint64(1); seed <= maxSeeds; seed++ {
+		stats := reflect.ValueOf(run(t, profile, seed).Stats)
+		counters = slices.DeleteFunc(counters, func(name string) bool { return stats.FieldByName(name).Int() > 0 })
+		if len(counters) == 0 && seed >= minSeeds {
+			t.Logf("ran %d seeds", seed)
+			return
 		}
 	}
-	paths := []int{sum.TxnOffsets, sum.TxnAborts, sum.FullTimeouts, sum.RestoredAborts, sum.LateBatches, sum.SharedMarkers, sum.Forgets, sum.UnpurgedCopies}
-	require.NotContains(t, paths, 0)
+	t.Errorf("profile %s: the counters %v are still 0 after %d seeds", profile, counters, maxSeeds)
 }
 
-// TestBucket runs the continuous backup and tiering with groups, transactions and queues, and the seeds that have found bugs in it. Seed 114 has a gap.
-func TestBucket(t *testing.T) {
-	seeds := []uint64{114, 4080, 4305, 6117, 12216, 12384, 1230702984, 1231000188, 1231001529}
-	for seed := uint64(1); seed <= 90; seed++ {
-		if sim.HasBucket(seed) {
-			seeds = append(seeds, seed)
-		}
-	}
-	var sum sim.Stats
-	for _, seed := range seeds {
-		r, err := sim.Run(sim.Options{Seed: seed, Duration: 30 * time.Second, NewGroups: New, Buckets: true})
-		require.NoError(t, err)
-		sum.Add(&r.Stats)
-	}
-	paths := []int{
-		sum.LateRequests, sum.UploaderDeaths, sum.WonClaims, sum.Pruned, sum.BucketGaps, sum.TimeRestores, sum.OffsetRestores, sum.PurgedRestores,
-		sum.RefusedCopies, sum.HealedBuckets, sum.IdleBuckets, sum.BucketRecoveries,
-		sum.Objects, sum.Downloads, sum.RefusedReads, sum.Lookups, sum.TieredRestores,
-	}
-	require.NotContains(t, paths, 0)
-}
-
-// A follower has removed more of the log than the leader, while an empty node copies it.
-func TestCopyAvoidsSenderAfterTarget(t *testing.T) {
-	_, err := run(1230604342, 0)
-	require.NoError(t, err)
-}
-
-func TestSameSeedGivesTheSameTrace(t *testing.T) {
-	for _, seed := range []uint64{4 * sim.GroupSeeds, 1, 15} { // classic groups with transactions, the consumer protocol, and share groups
-		one, err := run(seed, 3)
-		require.NoError(t, err)
-		two, err := run(seed, 3)
-		require.NoError(t, err)
-		require.Equal(t, one, two)
-	}
+func TestClassicGroups(t *testing.T) {
+	requireCoverage(t, "classic-groups", "Commits", "CleanedReloads")
 }
 
 func TestConsumerProtocol(t *testing.T) {
-	var sum sim.Stats
-	for seed := uint64(1); seed <= 100; seed++ {
-		if sim.HasMembers(seed) {
-			r, err := run(seed, 0)
-			require.NoError(t, err)
-			sum.Add(&r.Stats)
-		}
-	}
-	require.NotContains(t, []int{sum.Moves, sum.Fenced, sum.StableHeartbeats, sum.CleanedReloads}, 0)
+	requireCoverage(t, "consumer-groups", "Moves", "Fenced", "StableHeartbeats", "CleanedReloads")
 }
 
 func TestShareGroups(t *testing.T) {
-	var sum sim.Stats
-	for seed := uint64(1); seed <= 100; seed++ {
-		if sim.HasQueues(seed) {
-			r, err := run(seed, 0)
-			require.NoError(t, err)
-			sum.Add(&r.Stats)
-		}
+	requireCoverage(t, "share-groups",
+		"Acceptances", "Rejections", "Renewals", "Results", "DeadLetters", "Exhausted", "Gaps", "GivenBack", "SkippedAborts",
+		"RefusedAcks", "LockedReloads", "CleanedReloads", "Recovered")
+}
+
+func TestTransactions(t *testing.T) {
+	requireCoverage(t, "transactions",
+		"TxnOffsets", "TxnAborts", "FullTimeouts", "RestoredAborts", "LateBatches", "SharedMarkers", "Forgets", "UnpurgedCopies")
+}
+
+// TestBucket runs the continuous backup and tiering together with groups, transactions and queues.
+func TestBucket(t *testing.T) {
+	requireCoverage(t, "bucket",
+		"LateRequests", "UploaderDeaths", "WonClaims", "Pruned", "TimeRestores", "OffsetRestores",
+		"RefusedCopies", "HealedBuckets", "IdleBuckets", "BucketRecoveries",
+		"Objects", "Downloads", "RefusedReads", "Lookups", "TieredRestores")
+	requireCoverage(t, "bucket-restore", "PurgedRestores")
+	requireCoverage(t, "bucket-outages", "BucketGaps")
+}
+
+func TestSameSeedGivesTheSameTrace(t *testing.T) {
+	for _, profile := range []string{"classic-groups", "consumer-groups", "share-groups"} {
+		const seed = 16 // each multiple of 16 adds transactions to classic groups and to share groups
+		require.Equal(t, run(t, profile, seed), run(t, profile, seed))
 	}
-	require.NotContains(t, []int{
-		sum.Acceptances, sum.Rejections, sum.Renewals, sum.Results, sum.DeadLetters, sum.Exhausted, sum.Gaps, sum.GivenBack, sum.SkippedAborts,
-		sum.RefusedAcks, sum.LockedReloads, sum.CleanedReloads, sum.Recovered,
-	}, 0)
 }

@@ -4,9 +4,7 @@ package groupsim
 
 import (
 	"bytes"
-	"regexp"
 	"slices"
-	"testing"
 	"time"
 
 	"github.com/zue-log/zue/replication/sim"
@@ -15,48 +13,6 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// requireFound requires a violation in one of the runs from a seed on. forRun returns [sim.Options.NewGroups] for each run.
-func requireFound(t *testing.T, first uint64, violation string, forRun func() func(sim.MachineConfig) sim.Groups) {
-	const within = 400 // in case a change of the core makes the seed useless
-	for n := range uint64(within) {
-		_, err := sim.Run(sim.Options{Seed: first + n*sim.GroupSeeds, Duration: 30 * time.Second, NewGroups: forRun()})
-		if err != nil && regexp.MustCompile(violation).MatchString(err.Error()) {
-			t.Logf("%.250v", err)
-			return
-		}
-	}
-	t.Errorf("not found by %d runs from seed %d", within, first)
-}
-
-// TestPlantedBugsOfConsumers requires that each bug of the consumer protocol is found by a check of the promise that it breaks.
-func TestPlantedBugsOfConsumers(t *testing.T) {
-	for _, b := range []struct {
-		bug       string
-		first     uint64 // this seed finds the bug
-		violation string
-	}{
-		{"target given at once", 1, "two owners"},
-		{"revocation not awaited", 1, "two owners"},
-		{"offered partition released", 109, "two owners"},
-		{"partitions not loaded", 5, "two owners"},
-		{"members not loaded", 9, "live member .* is fenced"},
-		{"session too short", 197, "live member .* is fenced"},
-		{"fenced member commits", 113, "another one has taken"},
-		{"new leader rebalances", 53, "of the stable group change"},
-		{"new topics ignored", 1, "clients idle: false"},
-	} {
-		t.Run(b.bug, func(t *testing.T) {
-			requireFound(t, b.first, b.violation, func() func(sim.MachineConfig) sim.Groups {
-				machines := 0
-				return func(c sim.MachineConfig) sim.Groups {
-					machines++
-					return newFaultyConsumers(c, b.bug, machines)
-				}
-			})
-		})
-	}
-}
-
 // faultyConsumers plants the bugs of package groups, which cannot import package planted.
 type faultyConsumers struct {
 	machine
@@ -64,12 +20,16 @@ type faultyConsumers struct {
 	number int // of the machine in its run
 }
 
-func newFaultyConsumers(c sim.MachineConfig, bug string, number int) sim.Groups {
-	g := faultyConsumers{New(c).(machine), bug, number}
-	if bug == "session too short" {
-		g.setSession(1, sim.Timeouts[1]*2/3)
+func withConsumerBug(bug string) func(sim.MachineConfig) sim.Groups {
+	number := 0
+	return func(c sim.MachineConfig) sim.Groups {
+		number++
+		g := faultyConsumers{New(c).(machine), bug, number}
+		if bug == "session too short" {
+			g.setSession(1, sim.Timeouts[1]*2/3)
+		}
+		return g
 	}
-	return g
 }
 
 func (g faultyConsumers) Apply(r *batch.Record) error {

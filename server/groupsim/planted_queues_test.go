@@ -5,42 +5,12 @@ package groupsim
 import (
 	"bytes"
 	"slices"
-	"testing"
 	"time"
 
 	"github.com/zue-log/zue/replication/sim"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/storage/batch"
 )
-
-// TestPlantedBugsOfQueues requires that each bug of share groups is found by a check of the promise that it breaks.
-func TestPlantedBugsOfQueues(t *testing.T) {
-	for _, b := range []struct {
-		bug       string
-		first     uint64 // this seed finds the bug
-		violation string
-	}{
-		{"unread offsets dropped", 3, "is lost"},
-		{"gap ends too late", 15, "is lost"},
-		{"locks never expire", 15, "clients idle: false"},
-		{"queues not loaded", 3, "was done before the request"},
-		{"locks not inherited", 3, "two holders"},
-		{"renewal too short", 43, "two holders"},
-		{"acknowledgement not saved", 3, "is not in the log"},
-		{"results left out", 3, "without its result"},
-		{"dead offsets not loaded", 31, "without its dead letter"},
-		{"buried offsets not saved", 3, "dead letter after a dead letter"},
-		// The bugs of package statelog.
-		{"read without barrier", 1083, "was done before the request"},
-		{"read before commit", 31, "is lost"},
-		{"batches without their change", 3, "without its (result|acknowledgement)"},
-	} {
-		t.Run(b.bug, func(t *testing.T) {
-			t.Setenv("ZUE_PLANTED", b.bug)
-			requireFound(t, b.first, b.violation, func() func(sim.MachineConfig) sim.Groups { return withQueueBug(b.bug) })
-		})
-	}
-}
 
 // faultyQueues plants the bugs of package share, which cannot import package planted.
 type faultyQueues struct {

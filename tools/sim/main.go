@@ -18,7 +18,9 @@ import (
 	"reflect"
 	"runtime"
 	"runtime/debug"
+	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -36,6 +38,7 @@ func main() {
 // options are the flags.
 type options struct {
 	seeds, seed uint64
+	profile     string
 	nodes       int
 	duration    time.Duration
 	timeout     time.Duration
@@ -62,6 +65,9 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 			if o.nodes < 0 || o.nodes > 7 || o.workers < 1 || o.every < 1 || o.duration <= 0 || o.timeout <= 0 {
 				return program.Usagef("--nodes must be between 0 and 7, --workers at least 1, and --duration and --timeout more than 0")
 			}
+			if o.profile != "" && !slices.Contains(sim.Profiles(), o.profile) {
+				return program.Usagef("--profile %s: must be one of %s", o.profile, strings.Join(sim.Profiles(), ", "))
+			}
 			switch {
 			case o.worker:
 				return o.runShare(ctx, stdout)
@@ -74,6 +80,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	f := cmd.Flags()
 	f.Uint64Var(&o.seeds, "seeds", 0, "number of seeds to run (default 1000, or 1 with --seed)")
 	f.Uint64Var(&o.seed, "seed", 1, "first seed")
+	f.StringVar(&o.profile, "profile", "", "workloads and faults to concentrate on: "+strings.Join(sim.Profiles(), ", "))
 	f.IntVar(&o.nodes, "nodes", 0, "number of nodes, 1 to 7; 0: drawn from the seed")
 	f.DurationVar(&o.duration, "duration", 30*time.Second, "simulated time during which faults happen")
 	f.DurationVar(&o.timeout, "timeout", 5*time.Minute, "fail if one seed takes longer than this, in real time")
@@ -98,7 +105,7 @@ func (o *options) simulate(seed uint64, log io.Writer) (sim.Result, error) {
 		os.Exit(program.ExitFailed)
 	})
 	defer timer.Stop()
-	return sim.Run(sim.Options{Seed: seed, Nodes: o.nodes, Duration: o.duration, Log: log, NewGroups: groupsim.New, Buckets: true, Imports: true})
+	return sim.Run(sim.Options{Seed: seed, Profile: o.profile, Nodes: o.nodes, Duration: o.duration, Log: log, NewGroups: groupsim.New})
 }
 
 // runOne runs one seed.
@@ -191,7 +198,7 @@ func (o *options) runAll(ctx context.Context, stdout, stderr io.Writer) error {
 func (o *options) runWorker(ctx context.Context, self string, i uint64, outcomes chan<- outcome) error {
 	cmd := exec.CommandContext(ctx, self, "--worker",
 		"--seed", strconv.FormatUint(o.seed+i, 10), "--seeds", strconv.FormatUint(o.seeds-i, 10), "--every", strconv.Itoa(o.workers),
-		"--nodes", strconv.Itoa(o.nodes), "--duration", o.duration.String(), "--timeout", o.timeout.String())
+		"--profile", o.profile, "--nodes", strconv.Itoa(o.nodes), "--duration", o.duration.String(), "--timeout", o.timeout.String())
 	cmd.Stderr = os.Stderr
 	out, err := cmd.StdoutPipe()
 	if err != nil {

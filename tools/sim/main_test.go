@@ -54,7 +54,7 @@ func TestTimeout(t *testing.T) {
 }
 
 func TestUsage(t *testing.T) {
-	for _, args := range [][]string{{"--nodes", "8"}, {"--bogus"}, {"--duration", "0s"}, {"--timeout", "0s"}, {"--workers", "0"}} {
+	for _, args := range [][]string{{"--nodes", "8"}, {"--bogus"}, {"--profile", "bogus"}, {"--duration", "0s"}, {"--timeout", "0s"}, {"--workers", "0"}} {
 		code, _, stderr := runSim(t, args...)
 		require.Equal(t, program.ExitUsage, code)
 		require.Contains(t, stderr, "sim: ")

@@ -2,13 +2,10 @@
 
 package planted
 
-import (
-	"os"
-	"slices"
-	"strings"
-)
+import "os"
 
-// Bug reports whether to run with this bug. ZUE_PLANTED lists the bugs, separated by commas.
-func Bug(name string) bool {
-	return slices.Contains(strings.Split(os.Getenv("ZUE_PLANTED"), ","), name)
-}
+// active is read only once, because some switches are on the path of every record.
+var active = os.Getenv("ZUE_PLANTED")
+
+// Bug reports whether to run with this bug, that is, whether the process was started with its name in ZUE_PLANTED.
+func Bug(name string) bool { return name == active }

@@ -1,0 +1,102 @@
+package sim
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+)
+
+// Profiles returns the values of [Options.Profile], in alphabetical order. A profile concentrates the runs on some workloads
+// and faults, so that a situation that is rare among all seeds becomes common.
+func Profiles() []string { return slices.Sorted(maps.Keys(profiles)) }
+
+// profiles change the plan that a seed has drawn. Whatever a profile does not set still varies with the seed.
+var profiles = map[string]func(*plan){
+	// These profiles guarantee one feature, and leave the cluster and the faults to the seed.
+	"classic-groups":  func(p *plan) { p.workloads = workloads{groups: classicGroups, transactions: p.transactions} },
+	"consumer-groups": func(p *plan) { p.workloads = workloads{groups: consumerGroups} },
+	"share-groups":    func(p *plan) { p.workloads = workloads{groups: shareGroups, transactions: p.transactions} },
+	"transactions":    func(p *plan) { p.workloads = workloads{transactions: true} },
+	"bucket":          func(p *plan) { p.backup = true },
+	"disaster":        func(p *plan) { p.disaster = cmp.Or(p.disaster, 15*time.Second) },
+
+	// Leaders change often, so that followers must truncate their logs.
+	"elections": func(p *plan) {
+		p.focus(3, workloads{}, faults{partitions: 2 * time.Second, crashes: 4 * time.Second, transfers: 2 * time.Second, stall: 50})
+	},
+	// Nodes lose power so often that they restart during an election.
+	"power-failures": func(p *plan) { p.focus(3, workloads{}, faults{blackouts: 4 * time.Second, crashes: time.Second}) },
+	// A single server gets requests right after a restart.
+	"restarts": func(p *plan) {
+		p.focus(1, workloads{}, faults{kills: time.Second, crashes: time.Second, diskErrors: 2 * time.Second, stall: 20})
+	},
+	// Empty nodes need a state transfer over a network that loses messages.
+	"lost-disks": func(p *plan) {
+		p.focus(3, workloads{}, faults{wipes: 3 * time.Second, replaced: 10 * time.Second, loss: 15})
+	},
+	// A single server grows into a cluster, whose nodes are removed and added again.
+	"membership": func(p *plan) {
+		p.focus(3, workloads{}, faults{removals: p.removals / 3, kills: 5 * time.Second, partitions: 8 * time.Second})
+		p.founders = 1
+	},
+	// Many records expire or are compacted.
+	"cleaning": func(p *plan) {
+		p.focus(3, workloads{}, faults{transfers: 5 * time.Second})
+		p.clients, p.bound = 6, minBound
+	},
+	// The clock of the preferred leader jumps by years.
+	"wrong-clocks": func(p *plan) { p.focus(3, workloads{}, faults{wrongClocks: time.Second}) },
+	// Without faults, imports finish early enough for their records to expire.
+	"imports": func(p *plan) { p.focus(3, workloads{imports: true}, faults{}) },
+
+	// Deposed leaders still get the requests of groups.
+	"classic-failover":  func(p *plan) { p.focus(3, workloads{groups: classicGroups}, failovers) },
+	"consumer-failover": func(p *plan) { p.focus(3, workloads{groups: consumerGroups}, failovers) },
+	"share-failover":    func(p *plan) { p.focus(3, workloads{groups: shareGroups}, failovers) },
+	// The next leader commits offsets before the former leader wakes up.
+	"frozen-leaders": func(p *plan) {
+		p.focus(3, workloads{groups: classicGroups}, faults{freezes: 4 * time.Second})
+		p.delay, p.writeTime = 5*time.Millisecond, 5*time.Millisecond
+	},
+
+	// One leader lasts long enough for sessions and locks to expire. Aborted transactions leave gaps in the queues.
+	"consumer-timeouts": func(p *plan) {
+		p.focus(1, workloads{groups: consumerGroups}, faults{loss: 40})
+		p.clients = 1
+	},
+	"share-timeouts": func(p *plan) { p.focus(1, workloads{groups: shareGroups, transactions: true}, faults{}) },
+
+	// Nodes restart, or get a state transfer, while the log has aborted batches.
+	"transaction-failover": func(p *plan) {
+		p.focus(3, workloads{transactions: true}, faults{wipes: 8 * time.Second, kills: 10 * time.Second, transfers: 5 * time.Second})
+	},
+	// A log with open transactions and a compacted topic is restored.
+	"transaction-restore": func(p *plan) { p.focus(1, workloads{transactions: true}, faults{disaster: 20 * time.Second}) },
+
+	// A reliable bucket gets aborted batches and tiered objects, so that many restores can be checked.
+	"bucket-restore": func(p *plan) {
+		p.focus(1, workloads{transactions: true, backup: true, tiering: true}, faults{})
+		p.bucket.errors, p.bucket.slow, p.bucket.deaths, p.bucket.outages = 0, 0, 0, 0
+	},
+	// The bucket is down for longer than the cleaner waits for the upload.
+	"bucket-outages": func(p *plan) {
+		p.focus(1, workloads{backup: true, tiering: true}, faults{})
+		p.bucket.errors, p.bucket.outages, p.bound = 15, 15*time.Second, minBound
+	},
+	// The leader changes during slow requests to the bucket.
+	"bucket-failover": func(p *plan) {
+		p.focus(3, workloads{backup: true, tiering: true}, faults{transfers: time.Second, wipes: 10 * time.Second, kills: 10 * time.Second})
+		p.bucket.errors, p.bucket.slow, p.bucket.deaths, p.bucket.outages = 0, 50, 0, 0
+	},
+}
+
+// failovers are the faults that replace a leader while its process keeps running.
+var failovers = faults{freezes: 8 * time.Second, partitions: 8 * time.Second, transfers: 3 * time.Second, stall: 100}
+
+// focus restricts a plan to these workloads and faults, on a cluster with the default quorum whose nodes all start together.
+func (p *plan) focus(nodes int, w workloads, f faults) {
+	p.nodes, p.founders = nodes, nodes
+	p.quorum, p.static = 0, false
+	p.workloads, p.faults = w, f
+}

@@ -1,0 +1,67 @@
+package sim
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"math/rand/v2"
+	"time"
+)
+
+// stream is the sequence of random numbers of one source of faults, or of one workload. It depends only on the seed and
+// on its name, so that an additional message, for example, does not move the power failures of a run.
+type stream struct {
+	*rand.Rand
+	world *world
+}
+
+// stream returns the stream with this name, and creates it on first use.
+func (w *world) stream(name string) *stream {
+	s := w.streams[name]
+	if s == nil {
+		s = &stream{rand.New(newSource(w.opts.Seed, name)), w}
+		w.streams[name] = s
+	}
+	return s
+}
+
+func newSource(seed uint64, name string) *rand.ChaCha8 {
+	return rand.NewChaCha8(sha256.Sum256(fmt.Appendf(nil, "%d %s", seed, name)))
+}
+
+// chance returns true once in n calls. It returns false if n is 0 and when the faults are over.
+func (s *stream) chance(n int) bool { return n > 0 && !s.world.faultsOver && s.IntN(n) == 0 }
+
+// between returns a random duration from a to b.
+func (s *stream) between(a, b time.Duration) time.Duration {
+	return a + time.Duration(s.Int64N(int64(b-a+1)))
+}
+
+// pick returns one of the values.
+func pick[T any](s *stream, values ...T) T { return values[s.IntN(len(values))] }
+
+// node returns a random node, which may be down.
+func (s *stream) node() *node { return pick(s, s.world.nodes...) }
+
+// every calls do with the named stream again and again until the faults are over, with random pauses whose mean is given.
+// The pauses have a separate stream, because the number of values that do draws depends on the state of the cluster.
+func (w *world) every(name string, mean time.Duration, do func(*stream)) {
+	if mean == 0 {
+		return
+	}
+	pause := w.stream("times of "+name).ExpFloat64() * float64(mean)
+	w.after(time.Duration(pause), func() {
+		if !w.faultsOver {
+			do(w.stream(name))
+			w.every(name, mean, do)
+		}
+	})
+}
+
+// everyRandomNode is like every, and also passes a random node to do, unless that node is down.
+func (w *world) everyRandomNode(name string, mean time.Duration, do func(*node, *stream)) {
+	w.every(name, mean, func(rng *stream) {
+		if n := w.stream("nodes of " + name).node(); n.core != nil {
+			do(n, rng)
+		}
+	})
+}

@@ -1,0 +1,133 @@
+//go:build planted
+
+package groupsim
+
+import "github.com/zue-log/zue/replication/sim"
+
+// plantedBug is a deliberate bug, and the way in which the tests must notice it. It has either a profile or a test.
+type plantedBug struct {
+	// name is the argument of a switch in production code, or the name by which a wrapper in this package knows the bug.
+	name string
+	// profile is the profile of the simulator under which at least 5 % of the seeds find the bug.
+	profile string
+	// test is a directed test that fails with the bug, as "directory.TestName". It is for bugs that seeds find too rarely.
+	test string
+	// violation is a regular expression for the simulator's error, or for the output of the failed test.
+	violation string
+	// wrap returns sim.Options.NewGroups for one run, with the bug in a wrapper. It is nil if the bug has a switch.
+	wrap func(bug string) func(sim.MachineConfig) sim.Groups
+}
+
+var plantedBugs = []plantedBug{
+	// Replication, storage, cleaning and recovery.
+	{name: "acknowledge before fsync", profile: "elections", violation: "durable on only"},
+	{name: "serve above commit", profile: "elections", violation: "durable on only"},
+	{name: "vote not saved", profile: "power-failures", violation: "are both leaders"},
+	{name: "no catalog rollback", profile: "elections", violation: "malformed entry: a batch at offset"},
+	{name: "stale checkpoint", profile: "elections", violation: "malformed entry: checkpoint"},
+	{name: "uncommitted backup", profile: "elections", violation: "backup: it ends at"},
+	{name: "barrier before commit", profile: "restarts", violation: `node \d lacks`},
+	{name: "chain lost at install", profile: "lost-disks", violation: "another node has committed"},
+	{name: "old incarnation", profile: "lost-disks", violation: "has not recovered"},
+	{name: "vote while blank", profile: "lost-disks", violation: "has not recovered"},
+	{name: "boundary term lost", profile: "lost-disks", violation: "when getting the last term"},
+	{name: "list lost at snapshot", profile: "lost-disks", violation: "is a member, but"},
+	{name: "membership at append", profile: "lost-disks", violation: "has not recovered"},
+	{name: "removed node joins", profile: "membership", violation: "is a member, but"},
+	{name: "second voter alone", profile: "membership", violation: "has 2 voters"},
+	{name: "grown server stays solo", profile: "membership", violation: "has not recovered"},
+	{name: "one wrong clock", profile: "wrong-clocks", violation: "has expired after"},
+	{name: "uncommitted value kills", profile: "cleaning", violation: `node \d lacks`},
+	{name: "tombstone goes early", profile: "cleaning", violation: `node \d lacks`},
+	{name: "deadline ignored", profile: "cleaning", violation: "still has"},
+	{name: "end not recovered", profile: "disaster", violation: `node \d lacks`},
+
+	// Imports.
+	{name: "import during change", profile: "imports", violation: "is not importing|a batch at offset"},
+	{name: "gap not reserved", profile: "imports", violation: "the append before it has succeeded"},
+	{name: "import end ignored", profile: "imports", violation: "has expired after"},
+	{name: "retention while importing", profile: "imports", violation: "has expired after .* Importing:true"},
+	{name: "timestamps ignored", profile: "imports", violation: "have not expired"},
+
+	// Package statelog, with the offsets of classic groups.
+	{name: "read without barrier", profile: "frozen-leaders", violation: "the offset of group"},
+	{name: "read before commit", profile: "classic-failover", violation: "the offset of group"},
+	{name: "machine of an old term", profile: "classic-failover", violation: "the offset of group"},
+
+	// The consumer protocol.
+	{name: "target given at once", profile: "consumer-failover", violation: "two owners", wrap: withConsumerBug},
+	{name: "revocation not awaited", profile: "consumer-timeouts", violation: "two owners", wrap: withConsumerBug},
+	{name: "offered partition released", profile: "consumer-failover", violation: "two owners", wrap: withConsumerBug},
+	{name: "partitions not loaded", profile: "consumer-failover", violation: "two owners", wrap: withConsumerBug},
+	{name: "members not loaded", profile: "consumer-failover", violation: "live member .* is fenced", wrap: withConsumerBug},
+	{name: "session too short", profile: "consumer-timeouts", violation: "live member .* is fenced", wrap: withConsumerBug},
+	{name: "fenced member commits", profile: "consumer-timeouts", violation: "another one has taken", wrap: withConsumerBug},
+	{name: "new leader rebalances", profile: "consumer-failover", violation: "of the stable group change", wrap: withConsumerBug},
+	{name: "new topics ignored", profile: "consumer-failover", violation: "clients idle: false", wrap: withConsumerBug},
+
+	// Share groups. Their checks must also notice the bugs of package statelog.
+	{name: "unread offsets dropped", profile: "share-failover", violation: "is lost", wrap: withQueueBug},
+	{name: "gap ends too late", profile: "share-timeouts", violation: "is lost", wrap: withQueueBug},
+	{name: "locks never expire", profile: "share-timeouts", violation: "clients idle: false", wrap: withQueueBug},
+	{name: "queues not loaded", profile: "share-failover", violation: "was done before the request", wrap: withQueueBug},
+	{name: "locks not inherited", profile: "share-failover", violation: "two holders", wrap: withQueueBug},
+	{name: "renewal too short", profile: "share-timeouts", violation: "two holders", wrap: withQueueBug},
+	{name: "acknowledgement not saved", profile: "share-failover", violation: "is not in the log", wrap: withQueueBug},
+	{name: "results left out", profile: "share-failover", violation: "without its result", wrap: withQueueBug},
+	{name: "dead offsets not loaded", profile: "share-failover", violation: "without its dead letter", wrap: withQueueBug},
+	{name: "buried offsets not saved", profile: "share-failover", violation: "dead letter after a dead letter", wrap: withQueueBug},
+	{name: "read without barrier", profile: "share-failover", violation: "was done before the request"},
+	{name: "read before commit", profile: "share-failover", violation: "is lost"},
+	{name: "batches without their change", profile: "share-failover", violation: "without its (result|acknowledgement)"},
+
+	// Transactions.
+	{name: "late batch accepted", profile: "transaction-failover", violation: "outside of a transaction"},
+	{name: "open records visible", profile: "transaction-failover", violation: "reader of committed records .* gets"},
+	{name: "aborted records visible", profile: "transaction-failover", violation: "gets .* aborted"},
+	{name: "checkpoint without aborts", profile: "transaction-failover", violation: "(gets|has) .* aborted"},
+	{name: "range forgotten early", profile: "transaction-failover", violation: "are forgotten, but"},
+	{name: "open record kills", profile: "transaction-failover", violation: "lacks"},
+	{name: "aborted record kills", profile: "transaction-failover", violation: "lacks"},
+	{name: "tombstone ages from append", profile: "transaction-restore", violation: "lacks .* committed"},
+	{name: "later commit ignored", profile: "transaction-restore", violation: "lacks"},
+	{name: "transaction survives restore", profile: "transaction-restore", violation: "stops at"},
+	{name: "abort needs room", profile: "transaction-failover", violation: "does not time out"},
+	{name: "producer survives restore", profile: "transaction-restore", violation: "a fenced producer", wrap: withTransactionBug},
+	{name: "epoch ignored", profile: "transaction-failover", violation: "a fenced producer", wrap: withTransactionBug},
+	{name: "commit without offsets", profile: "transaction-failover", violation: "without its offset", wrap: withTransactionBug},
+	{name: "offsets before commit", profile: "transaction-failover", violation: "but the commits have", wrap: withTransactionBug},
+	{name: "refused commit succeeds", profile: "transaction-failover", violation: "has succeeded, but", wrap: withTransactionBug},
+	{name: "timeout ignores election", profile: "transaction-failover", violation: "before its timeout", wrap: withTransactionBug},
+	{name: "timeout too late", profile: "transaction-failover", violation: "open after its timeout", wrap: withTransactionBug},
+
+	// Continuous backup and tiering.
+	{name: "cleaning ignores upload", profile: "bucket-outages", violation: "no hold has expired"},
+	{name: "uncommitted upload", profile: "bucket", violation: "was confirmed, but|is not committed"},
+	{name: "gap without base", profile: "bucket-outages", violation: "was confirmed, but"},
+	{name: "failed piece counts", profile: "bucket-outages", violation: "was confirmed, but"},
+	{name: "deposed leader prunes", profile: "bucket-failover", violation: "after a listing in term"},
+	{name: "base before window deleted", profile: "bucket-restore", violation: "inside the window"},
+	{name: "forgotten batches restored", profile: "bucket-restore", violation: "restore .* gets .* aborted"},
+	{name: "gap before objects are known", profile: "bucket-failover", violation: `node \d lacks`},
+	{name: "cleaned before tiered is saved", profile: "bucket-restore", violation: "as tiered, but lacks"},
+	{name: "tiered not copied", profile: "bucket-failover", violation: "as tiered, but lacks"},
+	{name: "object forgotten at once", profile: "bucket-restore", violation: "which a restore before entry"},
+	{name: "failed object counts", profile: "bucket-outages", violation: "lacks the live object"},
+	{name: "aborted batches tiered", profile: "bucket-restore", violation: "gets .* aborted"},
+	{name: "retention ignores objects", profile: "bucket-restore", violation: "has expired after"},
+
+	// Seeds find these bugs too rarely, even with a profile.
+	{name: "suffix stays", test: "storage.TestTruncateSuffixInSegmentOfAnySize", violation: `actual *: uint64\(0x6\)`},
+	{name: "stale partition index", test: "storage.TestPartitions", violation: "locate offset .* corrupt"},
+	{name: "recovery not synced", test: "storage.TestFailedSyncIsFinal", violation: "is not in the log"},
+	{name: "loss not noticed", test: "replication/core.TestHeartbeatRevealsLostEntries", violation: "instead of joining again"},
+	{name: "unfinished copy", test: "replication/core.TestInterruptedCopy", violation: `actual *: "joining"`},
+	{name: "aborted batches copied", test: "replication/core.TestStateTransferOmitsAbortedBatches", violation: "was transferred"},
+	{name: "object of an old term", test: "replication/core.TestObjectOfFormerLeaderIsRefused", violation: "the object was recorded"},
+	{name: "checkpoint lacks objects in flight", test: "replication/catalog.TestCheckpointBetweenObjects", violation: "expected: .*TieredID"},
+	{name: "tombstone goes while importing", test: "replication/internal/cleaner.TestTombstonesWaitForTheImport", violation: "while importing"},
+	{name: "load without barrier", test: "replication/statelog.TestChangesPipeline", violation: "before the barrier"},
+	{name: "same producer ids", test: "replication/rebuild.TestReplace", violation: "a producer id is issued again"},
+	{name: "later records ignored", test: "replication/rebuild.TestUntilBeforeCompaction", violation: "An error is expected"},
+	{name: "base cut freely", test: "replication/rebuild.TestRestoreInsideCompactedBase", violation: "An error is expected"},
+}
