@@ -107,3 +107,36 @@ func TestRepairDoesNotWaitForClocks(t *testing.T) {
 	setClocks(0)
 	require.InDelta(t, h.limits().Now, h.limits().Time, 2000, "the log must get the real time again")
 }
+
+// While an operator adds --bucket to one node after another, a follower can wait for a leader that uploads nothing.
+func TestRepairUnderLeaderWithoutBucket(t *testing.T) {
+	h := startStalledUpload(t)
+	for _, n := range h.others {
+		n.uploadHold = nil
+	}
+	h.restartAll()
+	_, err := h.led.core.Transfer(h.others[0].id)
+	require.NoError(t, err)
+	h.tick(nil, 10)
+	h.led = h.others[0]
+
+	// A deadline makes the other nodes clean an entry in the follower's newest segment. Then the log is idle.
+	index := h.put(1, "cleaned", make([]byte, 500))
+	for _, n := range h.others {
+		_, err := n.log.Roll()
+		require.NoError(t, err)
+	}
+	h.put(1, "later", nil)
+	h.led.core.Clean(core.Cleaned{Wanted: index})
+	h.tick(nil, 100)
+	for _, n := range h.others {
+		n.rewrite(h.limits().Clean)
+		require.Equal(t, index, n.log.FirstPlace().Index)
+	}
+	h.away.corrupt(index, false)
+	for range 3 {
+		h.scrub(h.away)
+		h.tick(nil, 200)
+	}
+	require.Empty(t, h.away.damage())
+}

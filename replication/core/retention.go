@@ -404,8 +404,12 @@ func (c *Core) reportNow() {
 	if c.rn == nil && c.copier != nil {
 		last = c.copier.after // so that the leader sees progress within a segment
 	}
+	cleaned := c.retention.reported()
+	if len(c.repairs.held) > 0 { // a leader that was started without a bucket does not raise the limit for Report.Checkpoint
+		cleaned.Wanted = max(cleaned.Wanted, c.repairs.checkpoint)
+	}
 	c.post(&Message{Kind: KindReport, To: c.leader.Node(), Report: Report{
 		First: c.log.FirstOffset(), Commit: c.log.EndOffset(), End: c.tail.last.Offset, Last: last,
-		Clock: c.retention.clock.read(), Cleaned: c.retention.reported(), Checkpoint: c.repairs.checkpoint, MaxLevel: catalog.MaxLevel,
+		Clock: c.retention.clock.read(), Cleaned: cleaned, Checkpoint: c.repairs.checkpoint, MaxLevel: catalog.MaxLevel,
 	}})
 }
