@@ -10,6 +10,10 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
+// UnknownTime is the upper bound for the time of a mark whose leader did not know the time. Like any time in the future, it makes no
+// record expire.
+const UnknownTime = math.MaxInt64
+
 // Limits says what nodes may remove from their logs.
 type Limits struct {
 	// The entry with these limits was appended between Now and Time, in milliseconds since 1970. Both come from the clocks
@@ -107,7 +111,7 @@ func (l *marks) add(index uint64, limits *Limits) {
 	if n := len(*l); n > 0 {
 		last := &(*l)[n-1]
 		m.steady = last.steady
-		if time > last.time {
+		if time > last.time && time != UnknownTime {
 			m.steady += min(uint64(time)-uint64(last.time), maxStep)
 		}
 	}

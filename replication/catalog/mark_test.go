@@ -166,3 +166,18 @@ func BenchmarkOlderThan(b *testing.B) {
 		m.OlderThan(10*year, day)
 	}
 }
+
+// A mark without a time must not make earlier marks look a week old, because they would be thinned out, and records would expire late.
+func TestMarkWithUnknownTime(t *testing.T) {
+	m := newMarked()
+	const step = 5000
+	start := 50 * year
+	for now := start; now < start+8*hour; now += step {
+		if now == start+4*hour {
+			m.mark(now, UnknownTime)
+			continue
+		}
+		m.mark(now, now)
+		m.requireOlder(t, 2*hour, 0, 0.08, 2*step)
+	}
+}

@@ -3,7 +3,6 @@ package core
 import (
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 
 	"go.etcd.io/raft/v3"
@@ -256,7 +255,7 @@ func (c *Core) tickRetention() {
 	now, high, ok := c.Clocks()
 	old := c.catalog.Limits()
 	if !ok && c.cleanForRepairs() > old.Clean && c.cfg.Hold() >= c.cleanForRepairs() {
-		now, high, ok = old.Now, unknownTime, true // a repair must not wait until the clocks are set
+		now, high, ok = old.Now, catalog.UnknownTime, true // a repair must not wait until the clocks are set
 	}
 	if !ok || !c.saved.topics && wanted == 0 && c.cfg.Hold == nil && !c.catalog.AnyPolicy(expires) || !c.markTopics() {
 		return
@@ -271,17 +270,13 @@ func (c *Core) tickRetention() {
 		tombstones = 0
 	}
 	r.checked, r.granted = c.ticks, wanted
-	needsTime := old.Time == unknownTime || c.wakes(old.Now, now)
+	needsTime := old.Time == catalog.UnknownTime || c.wakes(old.Now, now)
 	if c.tail.last.Offset == r.end && clean <= old.Clean && tombstones <= old.Tombstones && !needsTime {
 		return
 	}
 	r.marked, r.end = c.ticks, c.tail.last.Offset
 	c.propose(c.newControl(catalog.EncodeMark(catalog.Limits{Now: now, Time: high, Clean: clean, Tombstones: tombstones, CompactSince: old.CompactSince})))
 }
-
-// unknownTime is the upper bound for the time of a mark whose leader did not know the time. Like any time in the future, it makes no
-// record expire.
-const unknownTime = math.MaxInt64
 
 // cleanForRepairs returns the limit for cleaning that repairs wait for, or 0. They wait only in a cluster with a bucket, and should wait
 // only for the upload, so the leader grants this limit even if a member that is down does not have the entries.
