@@ -17,13 +17,20 @@ type stalledUpload struct {
 	uploaded uint64 // index of the last entry in the bucket
 }
 
-func startStalledUpload(t *testing.T) *stalledUpload {
+func startStalledUpload(t *testing.T) *stalledUpload { return stallUpload(t, false) }
+
+// stallUpload swaps the roles of nodes 1 and 3 if elections are static, so that the leader has the single segment.
+func stallUpload(t *testing.T, static bool) *stalledUpload {
 	h := &stalledUpload{}
 	s := startThree(t, func(n *testNode) {
+		n.static = static
 		n.checkpoint = 500
 		n.uploadHold = func() uint64 { return h.uploaded }
 	})
 	h.history = &history{cluster: s, led: s.nodes[0], away: s.nodes[2], others: s.nodes[:2]}
+	if static {
+		h.away, h.others = s.nodes[0], s.nodes[1:]
+	}
 	h.create()
 	h.fill(2)
 	h.uploaded = h.put(1, "uploaded", make([]byte, 500))
@@ -86,6 +93,21 @@ func TestLeaderStepsDownWhileRepairWaitsForUpload(t *testing.T) {
 	next.Release()
 	h.tick(nil, 20)
 	require.Empty(t, h.away.damage())
+}
+
+// A static leader cannot step down. If it waited for an upload that its own damage blocks, nothing would be backed up for hours.
+func TestStaticLeaderWaitsOnlyIfItCanUpload(t *testing.T) {
+	h := stallUpload(t, true)
+	h.led.corrupt(h.uploaded, false)
+	h.scrub(h.led)
+	h.tick(nil, 200)
+	require.LessOrEqual(t, h.led.log.FirstPlace().Index, h.uploaded, "entries were cleaned before their upload")
+
+	h.led.corrupt(h.uploaded+1, false)
+	h.scrub(h.led)
+	h.tick(nil, 200)
+	require.Empty(t, h.led.damage())
+	require.Equal(t, h.others[0].records(), h.led.records())
 }
 
 // The limit for cleaning is a part of the clock entries, which a leader normally appends only if a majority knows the time.

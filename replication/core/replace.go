@@ -32,7 +32,8 @@ func (c *Core) replaceCleaned(member NodeID, index, keep uint64) {
 		// The catalog cannot read the damaged entries. It continues after them, and is complete again at the checkpoint.
 		c.resetCatalog(after)
 	}
-	if sealed && s.Last.Index < c.catalog.Keep() && !c.heldForUpload(s.Last.Index) {
+	waitsForUpload := c.heldForUpload(s.Last.Index) && !c.damageBlocksUpload()
+	if sealed && s.Last.Index < c.catalog.Keep() && !waitsForUpload {
 		c.replaceDamaged(index)
 		return
 	}
@@ -52,6 +53,16 @@ func (c *Core) replaceCleaned(member NodeID, index, keep uint64) {
 // each of them may be the next leader.
 func (c *Core) heldForUpload(index uint64) bool {
 	return c.cfg.Hold != nil && index > c.catalog.Limits().Clean
+}
+
+// damageBlocksUpload reports whether the damaged range that is being repaired extends to entries that only this node could upload,
+// because elections are static. Waiting would then stop the backup for hours, and still end with a gap and a new base backup.
+func (c *Core) damageBlocksUpload() bool {
+	if !c.static() || !c.leads() {
+		return false
+	}
+	uploaded := max(c.cfg.Hold(), c.catalog.Limits().Clean)
+	return c.repairs.current.ranges[0].Last > uploaded
 }
 
 // awaitUpload makes the node repeat the current repair after the upload. member has cleaned the damaged entry.
