@@ -103,7 +103,6 @@ func (u *uploading) checkLoad(l *load) {
 }
 
 func TestBucket(t *testing.T) {
-	t.Parallel()
 	s3 := seaweed.Start(t, t.TempDir())
 	for i, test := range []struct {
 		name string

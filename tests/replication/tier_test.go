@@ -144,7 +144,6 @@ func onTiered(choose func(*http.Request) seaweed.Fault) func(*http.Request) seaw
 }
 
 func TestTiering(t *testing.T) {
-	t.Parallel()
 	s3 := seaweed.Start(t, t.TempDir())
 	for i, test := range []struct {
 		name string
@@ -543,7 +542,6 @@ func testSlowReadersOfTiered(t *testing.T, s3 *seaweed.Server, prefix string) {
 // TestSmallDisk appends ten times the size of a server's disk to a topic, and reads it. With -measure, the disk has 1 GiB, and the
 // server has only the flag --bucket. The bucket then needs up to 25 GB.
 func TestSmallDisk(t *testing.T) {
-	t.Parallel()
 	s3 := seaweed.Start(t, t.TempDir())
 	s3.Bypass()
 	disk, partitions, flags := 1<<30, 20, []string{"--bucket", s3.Location("zue")}
