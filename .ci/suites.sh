@@ -13,12 +13,18 @@ tagged_tests() {
 }
 
 suite_race() {
-    step race_tests
+    step race_tests ./...
 }
 
-# The harness builds the real servers and clients with the race detector too, and collects their reports.
+suite_race-libraries() {
+    step race_tests ./net/... ./replication/... ./storage/...
+}
+
+# The harness builds the real servers and clients with the race detector too, and collects their reports. The simulator
+# and the core are left out, because they never run two goroutines at once, and would double the time.
 race_tests() {
-    go test -race -count=1 -timeout 40m -parallel 4 "${packages[@]}"
+    go list "$@" | grep -vE '/(replication/core|replication/sim|server/groupsim)$' |
+        xargs go test -race -count=1 -timeout 40m -parallel 4
 }
 
 suite_faults() {
