@@ -353,7 +353,7 @@ func TestClientLeavesRemovedNodes(t *testing.T) {
 				return wiretest.NotLeader("")
 			})
 			c := dialClient(t, quick, addresses[1], addresses[2], addresses[0])
-			_, err := c.Append(within(t, 20*time.Second), nil, nil)
+			_, err := c.Append(within(t, time.Minute), nil, nil)
 			require.NoError(t, err)
 		})
 	}

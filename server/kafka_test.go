@@ -393,7 +393,7 @@ func TestKafkaShutdownWhilePolling(t *testing.T) {
 	_, err := c.Read(make([]byte, 1))
 	require.NoError(t, err)
 	client.Go(func() { _, _ = io.Copy(io.Discard, c) })
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	require.NoError(t, m.Stop(ctx))
 	require.NoError(t, ctx.Err(), "Stop had to close the connection")

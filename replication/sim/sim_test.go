@@ -9,6 +9,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// defaultSeeds is what fits into the first tier of tests. .ci/run adds 150 new seeds, and its suite "planted" 2,000 more.
+const defaultSeeds = 80
+
 var (
 	simSeeds   = flag.Uint64("sim.seeds", defaultSeeds, "number of seeds that TestSeeds runs")
 	simSeed    = flag.Uint64("sim.seed", 0, "run only this seed in TestSeeds, and log all events")

@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// kafkaConn is a connection of the hostile user. After an error, its methods do nothing.
+// kafkaConn is a connection for hand-made requests of Kafka's protocol. After an error, its methods do nothing.
 type kafkaConn struct {
 	net.Conn
 	in       *bufio.Reader
