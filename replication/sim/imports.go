@@ -345,11 +345,13 @@ func (w *world) beginsAncient(p *partition) bool {
 	if policy.RetentionMillis < 0 || len(kept) == 0 || w.mayLack(kept[0]) {
 		return false
 	}
+	// A trim can leave only holes of the first batch. That batch still expires by the timestamps of its trimmed records.
+	firstIndex := p.between(start, p.end())[0].index
 	index := kept[0].index
 	if objects, _ := w.catalog.Objects(p.number); len(objects) > 0 { // the model has no SetTiered
 		index = objects[0].Index
 	}
 	return !slices.ContainsFunc(p.records, func(r *record) bool {
-		return r.index >= kept[0].index && r.index <= max(index, kept[0].index) && !r.hole && w.age(r) < ancient
+		return r.index >= firstIndex && r.index <= max(index, kept[0].index) && !r.hole && w.age(r) < ancient
 	})
 }
