@@ -1,9 +1,11 @@
 package server
 
 import (
+	"context"
 	"crypto/tls"
 	"crypto/x509/pkix"
 	"io"
+	"net"
 	"net/http"
 	"os"
 	"testing"
@@ -117,7 +119,11 @@ func TestCertificateBeforeUsers(t *testing.T) {
 
 	c.nodes[0].start()
 	c.nodes[1].start()
-	_, err := connect(t, wiped.addr, client.Options{TLS: reader}).Users(t.Context())
+	// After a refusal, the client tries other nodes, whose response would not show that the wiped node has the users.
+	dialWiped := func(ctx context.Context, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "tcp", wiped.addr)
+	}
+	_, err := connect(t, wiped.addr, client.Options{TLS: reader, Dial: dialWiped}).Users(t.Context())
 	require.NoError(t, err)
 	early.send(wire.UsersRequest{})
 	early.refused(wire.CodeOverloaded)

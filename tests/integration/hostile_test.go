@@ -174,8 +174,8 @@ func TestHostileClients(t *testing.T) {
 }
 
 // TestIdleConnections opens 10,000 connections, or as many as the limit on open files allows.
+// The test is not parallel, because it can take nearly all file descriptors of the process.
 func TestIdleConnections(t *testing.T) {
-	t.Parallel()
 	var limit syscall.Rlimit
 	require.NoError(t, syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit))
 	// At startup Go raises the soft limit to the hard limit, here and in the server.
