@@ -7,6 +7,7 @@ suite_tags=console,faults,packaging
 
 part_lint() {
     step formatted
+    step build_tags_are_known
     step modules_are_tidy
     step go vet -tags $suite_tags "${packages[@]}"
     step go vet -tags level2,planted ./replication/... ./server/groupsim
@@ -30,7 +31,11 @@ part_seeds() {
 }
 
 # Prints the files that match the patterns, including new ones that git does not track yet.
-source_files() { git -c safe.directory='*' ls-files --cached --others --exclude-standard "$@"; }
+source_files() {
+    git -c safe.directory='*' ls-files --cached --others --exclude-standard "$@" | while read -r file; do
+        [ ! -e "$file" ] || echo "$file"
+    done
+}
 
 # Fails with the message $1 unless the list $2 is empty.
 require_none() {
@@ -41,6 +46,17 @@ formatted() {
     local files
     files=$(gofmt -l .)
     require_none 'run gofmt -w on these files' "$files"
+}
+
+# A test with a mistyped tag would run nowhere, and neither would a fuzz target or an example in the file of a slow suite.
+build_tags_are_known() {
+    local lines
+    # shellcheck disable=SC2016 # awk expands these
+    lines=$(source_files '*_test.go' | xargs awk -v slow="^//go:build (${suite_tags//,/|}|level2|planted)\$" '
+        FNR == 1 { tagged = 0 }
+        $0 ~ slow { tagged = 1; next }
+        /^\/\/go:build/ && !/^\/\/go:build (cgo|linux|unix)$/ || tagged && /^func (Fuzz|Example)/ { print FILENAME ": " $0 }')
+    require_none 'no suite runs these tests' "$lines"
 }
 
 # Works without go.work, like a program that requires only one of the modules.
@@ -77,6 +93,8 @@ each_target_is_in_one_group() {
     require_none 'add these targets to a test_suite in tests/unit, tests/integration or tests/replication' "$targets"
     targets=$(query "($unit ^ $integration) + ($unit ^ $replication) + ($integration ^ $replication)")
     require_none 'these targets are in more than one of tests/unit, tests/integration and tests/replication' "$targets"
+    targets=$(query 'attr(tags, manual, tests(//...)) - tests(//tests/integration:c_toolchains)')
+    require_none 'no suite runs these manual targets' "$targets"
 }
 
 # This is README's test command. The flags add the times and the result of each test function to the logs.

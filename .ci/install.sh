@@ -6,6 +6,13 @@ programs=${XDG_CACHE_HOME:-$HOME/.cache}/zue-ci
 mkdir -p "$programs/bin"
 export PATH=$programs/bin:$PATH:/usr/sbin
 
+require_apt() {
+    if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null; then
+        echo "cannot install packages without root and apt: install $1 yourself"
+        return 1
+    fi
+}
+
 # Each argument is a program, or PROGRAM:PACKAGE if its package has another name. An absolute path stands for a file.
 install_debian() {
     local argument missing=() policy=/usr/sbin/policy-rc.d
@@ -16,10 +23,7 @@ install_debian() {
         esac || missing+=("${argument#*:}")
     done
     [ ${#missing[@]} != 0 ] || return 0
-    if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null; then
-        echo "cannot install packages without root and apt: install ${missing[*]} yourself"
-        return 1
-    fi
+    require_apt "${missing[*]}"
     if [ ! -e $policy ]; then # otherwise the packages would start servers
         printf '#!/bin/sh\nexit 101\n' >$policy
         chmod +x $policy
@@ -40,6 +44,8 @@ install_conda() {
     for program in "${@:2}"; do ln -sf "$dir/bin/$program" "$programs/bin/"; done
 }
 
+install_seaweedfs() { install_conda seaweedfs=4.18 weed; }
+
 install_kubernetes() {
     install_conda docker-compose=5.5.1 docker-compose
     install_conda etcd=3.4.16 etcd
@@ -52,6 +58,7 @@ install_kubernetes() {
 install_promtool() {
     local dir
     ! command -v promtool >/dev/null || return 0
+    require_apt promtool
     dir=$(mktemp -d)
     apt-get -qq update
     (cd "$dir" && apt-get -qq download prometheus && dpkg -x prometheus_*.deb . && install usr/bin/promtool "$programs/bin")
@@ -67,6 +74,6 @@ install_schemathesis() {
 }
 
 install_kafka_clients() {
-    install_debian kcat npm pip3:python3-pip javac:default-jdk-headless mvn:maven
+    install_debian kcat openssl npm pip3:python3-pip javac:default-jdk-headless mvn:maven
     tests/kafka/install.sh
 }

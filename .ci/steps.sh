@@ -38,7 +38,7 @@ suites() { compgen -A function suite_ | sed 's/^suite_//'; }
 oldest_suite() {
     local suite
     for suite in $(suites); do
-        grep " $suite\$" $record || echo "0 $suite"
+        grep " $suite\$" $record | sort | tail -n 1 || echo "0 $suite" # a merge can leave two lines
     done | LC_ALL=C sort | awk 'NR == 1 { print $2 }'
 }
 

@@ -30,7 +30,7 @@ expect() {
     fi
 }
 
-printf '%s\n' '2002-01-01T00:00:00Z broken' '2001-01-01T00:00:00Z old' >.ci/passed
+printf '%s\n' '2002-01-01T00:00:00Z broken' '2001-01-01T00:00:00Z old' '2000-01-01T00:00:00Z broken' >.ci/passed
 expect 0 'lint tests seeds new:'
 expect 0 'lint tests seeds old:'
 expect 1 'lint tests seeds broken:'

@@ -5,7 +5,7 @@
 # Runs only the tests in the files with the build tag $1. The other arguments are flags for "go test".
 tagged_tests() {
     local files dirs names
-    mapfile -t files < <(source_files '*_test.go' | xargs grep -lE "^//go:build (.* )?$1( |\$)")
+    mapfile -t files < <(source_files '*_test.go' | xargs grep -lx "//go:build $1")
     [ ${#files[@]} != 0 ] || { echo "no test file has the build tag $1" && return 1; }
     mapfile -t dirs < <(dirname "${files[@]/#/./}" | sort -u)
     names=$(sed -nE 's/^func (Test\w+)\(.*/\1/p' "${files[@]}" | paste -sd '|')
@@ -13,7 +13,9 @@ tagged_tests() {
 }
 
 suite_race() {
+    step install_seaweedfs
     step race_tests ./...
+    step go test -race -count=1 -tags faults ./internal/location
 }
 
 suite_race-libraries() {
@@ -29,7 +31,7 @@ race_tests() {
 
 suite_faults() {
     step install_debian ip:iproute2
-    step install_conda seaweedfs=4.18 weed
+    step install_seaweedfs
     step tagged_tests faults -parallel 3
     step tagged_tests level2
 }
