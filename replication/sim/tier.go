@@ -251,7 +251,8 @@ func (b *bucketService) tierAtRest(c *repository.Contents, s upload.TierStatus) 
 		if len(objects) == 0 {
 			continue
 		}
-		if limit := policy.RetentionBytes; policy.DropsObjects() || limit >= 0 && objects[1:].Bytes() > 2*limit {
+		limited := policy.RetentionBytes >= 0 && !policy.Importing // retention must wait until the import is finished
+		if policy.DropsObjects() || limited && objects[1:].Bytes() > 2*policy.RetentionBytes {
 			return false
 		}
 	}
