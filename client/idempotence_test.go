@@ -23,6 +23,7 @@ func TestIdempotentProducersOverBreakingConnections(t *testing.T) {
 	s, c := withBreakingConnections(t, 6)
 	const workers, each = 3, 5000
 	offsets := make([][]uint64, workers)
+	restarts := newRestarts()
 	var wg sync.WaitGroup
 	for w := range workers {
 		wg.Go(func() {
@@ -33,6 +34,7 @@ func TestIdempotentProducersOverBreakingConnections(t *testing.T) {
 			}
 			defer p.Close()
 			for i := range each {
+				restarts.awaitTurn(i, each)
 				err := p.Send(context.Background(), Record{Value: fmt.Appendf(nil, "%d/%d", w, i)}, func(offset uint64, err error) {
 					if err != nil || len(offsets[w]) != i {
 						t.Errorf("%d/%d: %v", w, i, err)
@@ -46,12 +48,7 @@ func TestIdempotentProducersOverBreakingConnections(t *testing.T) {
 			}
 		})
 	}
-	for range 3 {
-		end := s.end()
-		require.Eventually(t, func() bool { return s.end() >= end+1000 }, time.Minute, time.Millisecond)
-		s.stop()
-		s.start()
-	}
+	restarts.run(t, s)
 	wg.Wait()
 	values := s.values()
 	require.Len(t, values, workers*each)

@@ -311,6 +311,7 @@ func TestProducersOverBreakingConnections(t *testing.T) {
 	const workers, each = 3, 5000
 	acked := make([]map[string]uint64, workers)
 	unknown := make([]map[string]bool, workers)
+	restarts := newRestarts()
 	var wg sync.WaitGroup
 	for w := range workers {
 		acked[w], unknown[w] = map[string]uint64{}, map[string]bool{}
@@ -322,6 +323,7 @@ func TestProducersOverBreakingConnections(t *testing.T) {
 			}
 			defer p.Close()
 			for i := range each {
+				restarts.awaitTurn(i, each)
 				value := fmt.Sprintf("%d/%d", w, i)
 				err := p.Send(context.Background(), Record{Value: []byte(value)}, func(offset uint64, err error) {
 					switch {
@@ -339,12 +341,7 @@ func TestProducersOverBreakingConnections(t *testing.T) {
 			}
 		})
 	}
-	for range 3 {
-		end := s.end()
-		require.Eventually(t, func() bool { return s.end() >= end+1000 }, time.Minute, time.Millisecond)
-		s.stop()
-		s.start()
-	}
+	restarts.run(t, s)
 	wg.Wait()
 	checkLog(t, s, acked, unknown, workers*each)
 }
@@ -368,4 +365,29 @@ func BenchmarkProducer(b *testing.B) {
 		b.Fatal(err)
 	}
 	b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "records/s")
+}
+
+// restarts restarts a server three times while producers send. Each channel releases a quarter of their records, so that the
+// producers cannot finish before the last restart, however the goroutines are scheduled.
+type restarts [4]chan struct{}
+
+func newRestarts() (r restarts) {
+	for i := range r {
+		r[i] = make(chan struct{})
+	}
+	return r
+}
+
+// awaitTurn waits until a producer may send record i of count.
+func (r restarts) awaitTurn(i, count int) { <-r[i*len(r)/count] }
+
+func (r restarts) run(t *testing.T, s *realServer) {
+	for _, quarter := range r[:3] {
+		end := s.end()
+		close(quarter)
+		require.Eventually(t, func() bool { return s.end() > end }, time.Minute, time.Millisecond)
+		s.stop()
+		s.start()
+	}
+	close(r[3])
 }
