@@ -84,7 +84,9 @@ func TestAppendsGoToTheLeader(t *testing.T) {
 		}
 	}
 	require.Equal(t, exitFailed, got.code)
-	require.Regexp(t, "^zue-client: gave up after 2s: append to .*: not appended: context deadline exceeded; last error: not_leader: no leader is known\nhint: start more nodes: a leader needs most of them", got.stderr)
+	// The timeout ends either the pause before an attempt, or the attempt to connect.
+	const timedOut = "append( to .*)?: not appended: (connect to .*: )?(context deadline exceeded|i/o timeout)"
+	require.Regexp(t, "^zue-client: gave up after 2s: "+timedOut+"; last error: not_leader: no leader is known\nhint: start more nodes: a leader needs most of them", got.stderr)
 	got = at(t, c.Nodes[0], "produce", "default --timeout 2s")
 	require.Equal(t, exitFailed, got.code)
 	require.Contains(t, got.stderr, "\nstored: no line\nnot stored: line 1 and later\n")
