@@ -10,6 +10,7 @@ import (
 
 	"github.com/zue-log/zue/server/internal/assignor"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/share"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -115,7 +116,11 @@ func FuzzApply(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, key, value, header []byte) {
 		m := newMachine()
-		require.NoError(t, m.Apply(&batch.Record{Key: key, Value: value, Headers: []batch.RecordHeader{{Key: headerKey, Value: header}}}))
+		err := m.Apply(&batch.Record{Key: key, Value: value, Headers: []batch.RecordHeader{{Key: headerKey, Value: header}}})
+		if err != nil {
+			require.EqualValues(t, share.KeyPrefix, key[0], "only share groups refuse malformed records: %v", err)
+			return
+		}
 		for year := range 3 {
 			m.Tick(time.Time{}.AddDate(year, 0, 0))
 		}

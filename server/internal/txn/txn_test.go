@@ -213,7 +213,9 @@ func FuzzApply(f *testing.F) {
 		s := newStory(t)
 		_ = s.Apply(&batch.Record{Key: key, Value: value})
 		s.Transactions(s.now)
-		require.NoError(t, s.Apply(&batch.Record{Key: key}))
+		if err := s.Apply(&batch.Record{Key: key}); err != nil {
+			require.ErrorContains(t, err, "share group", "only share groups refuse the tombstone of a malformed key")
+		}
 		require.Equal(t, Stats{}, s.Stats(s.now))
 		require.Zero(t, len(s.pending)+len(s.unstable))
 	})
