@@ -57,8 +57,8 @@ func printRaceReports(dir string) bool {
 	return len(paths) > 0
 }
 
-// hasRaceDetector reports whether "go test -race" has built the test. [Server] and [Client] then have the race detector too.
-func hasRaceDetector() bool {
+// HasRaceDetector reports whether "go test -race" has built the test. [Server] and [Client] then have the race detector too.
+func HasRaceDetector() bool {
 	info, ok := debug.ReadBuildInfo()
 	return ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
 }
@@ -71,7 +71,7 @@ func find(dir string) error {
 	}
 	Server, Client = filepath.Join(dir, "zue-server"), filepath.Join(dir, "zue-client")
 	for path, pkg := range map[string]string{Server: "server/zue-server", Client: "client/zue-client"} {
-		build := exec.Command("go", "build", fmt.Sprint("-race=", hasRaceDetector()), "-o", path, "github.com/zue-log/zue/"+pkg)
+		build := exec.Command("go", "build", fmt.Sprint("-race=", HasRaceDetector()), "-o", path, "github.com/zue-log/zue/"+pkg)
 		if out, err := build.CombinedOutput(); err != nil {
 			return fmt.Errorf("go build %s: %w\n%s", pkg, err, out)
 		}

@@ -19,6 +19,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // memory returns the server's private memory in bytes, without mapped files.
@@ -164,7 +165,9 @@ func TestHostileClients(t *testing.T) {
 		most = max(most, s.memory())
 	}
 	t.Logf("%d hostile clients: at most %d MiB, slowest append and read %s", each*len(attacks), most>>20, slowest)
-	require.Less(t, most, int64(bound))
+	if !harness.HasRaceDetector() { // its shadow memory multiplies what the server uses
+		require.Less(t, most, int64(bound))
+	}
 	for _, c := range conns {
 		_ = c.Close()
 	}
@@ -193,7 +196,9 @@ func TestIdleConnections(t *testing.T) {
 	require.NoError(t, err)
 	each := (s.memory() - before) / int64(n)
 	t.Logf("%d idle connections: %d bytes each", n, each)
-	require.Less(t, each, int64(24<<10))
+	if !harness.HasRaceDetector() {
+		require.Less(t, each, int64(24<<10))
+	}
 	require.NoError(t, s.End(syscall.SIGTERM))
 }
 
