@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/storage"
 )
 
 // stalledUpload is a cluster with a continuous backup whose upload has stopped. Nodes 1 and 2 have cleaned exactly the uploaded entries.
@@ -104,6 +105,19 @@ func TestStaticLeaderWaitsOnlyIfItCanUpload(t *testing.T) {
 	require.LessOrEqual(t, h.led.log.FirstPlace().Index, h.uploaded, "entries were cleaned before their upload")
 
 	h.led.corrupt(h.uploaded+1, false)
+	h.scrub(h.led)
+	h.tick(nil, 200)
+	require.Empty(t, h.led.damage())
+	require.Equal(t, h.others[0].records(), h.led.records())
+}
+
+// An upload starts from the hash chain in the header of the last uploaded entry, so damage to this header blocks it as well.
+func TestStaticLeaderRepairsHeaderOfLastUploadedEntry(t *testing.T) {
+	h := stallUpload(t, true)
+	h.led.corrupt(h.uploaded, true)
+	_, err := h.led.log.Excerpt(h.uploaded, math.MaxUint64, math.MaxInt, nil)
+	require.ErrorIs(t, err, storage.ErrCorrupt)
+
 	h.scrub(h.led)
 	h.tick(nil, 200)
 	require.Empty(t, h.led.damage())

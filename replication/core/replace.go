@@ -55,14 +55,19 @@ func (c *Core) heldForUpload(index uint64) bool {
 	return c.cfg.Hold != nil && index > c.catalog.Limits().Clean
 }
 
-// damageBlocksUpload reports whether the damaged range that is being repaired extends to entries that only this node could upload,
-// because elections are static. Waiting would then stop the backup for hours, and still end with a gap and a new base backup.
+// damageBlocksUpload reports whether the damaged range that is being repaired keeps a static leader from uploading. No other node
+// can take over, so waiting would stop the backup for hours, and still end with a gap and a new base backup.
 func (c *Core) damageBlocksUpload() bool {
 	if !c.static() || !c.leads() {
 		return false
 	}
 	uploaded := max(c.cfg.Hold(), c.catalog.Limits().Clean)
-	return c.repairs.current.ranges[0].Last > uploaded
+	lastDamaged := c.repairs.current.ranges[0].Last
+	if lastDamaged == uploaded {
+		_, err := c.log.PlaceAfter(uploaded) // the next upload needs this entry's header, but not its body
+		return err != nil
+	}
+	return lastDamaged > uploaded
 }
 
 // awaitUpload makes the node repeat the current repair after the upload. member has cleaned the damaged entry.
