@@ -118,6 +118,8 @@ func (o *options) runOne(stdout io.Writer) error {
 	r, err := o.simulate(o.seed, log)
 	if err != nil {
 		fmt.Fprintln(w, err)
+	} else {
+		fmt.Fprintf(w, "seed %d: no violation\n", o.seed)
 	}
 	fmt.Fprintf(w, "trace %016x\n", r.Trace)
 	printStats(w, &r.Stats)

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"os"
 	"os/exec"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -38,7 +37,8 @@ func TestOneSeed(t *testing.T) {
 	code, one, _ := runSim(t, "--seed", "7", "--duration", "3s")
 	require.Zero(t, code)
 	_, two, _ := runSim(t, "--seed", "7", "--duration", "3s", "--verbose")
-	require.Contains(t, two, one[:strings.Index(one, "\n")], "the same trace")
+	require.Contains(t, one, "seed 7: no violation\ntrace ")
+	require.Contains(t, two, one, "the same trace")
 	require.Contains(t, two, "boots")
 	require.NotContains(t, one, "boots")
 }
