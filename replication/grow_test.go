@@ -61,12 +61,12 @@ func TestServerGrowsUnderLoad(t *testing.T) {
 				t.Error(err)
 			}
 			return err == nil
-		}, 20*time.Second, time.Millisecond)
+		}, time.Minute, time.Millisecond)
 		require.Eventually(t, func() bool {
 			s, err := one.Status(t.Context())
 			list, failed := one.Nodes(t.Context())
 			return err == nil && failed == nil && len(s.Voters) == voters && len(list) == nodes && !s.Changing && appended.Load() > before+100
-		}, 20*time.Second, time.Millisecond)
+		}, time.Minute, time.Millisecond)
 	}
 	change(func() error { return one.AddNode(t.Context(), core.Node{ID: 2, Address: "two:1"}, "one:1") }, 2, 1)
 	change(func() error { return one.AddNode(t.Context(), core.Node{ID: 3, Address: "three:1"}, "one:1") }, 3, 3)

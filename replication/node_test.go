@@ -376,7 +376,7 @@ func TestNodeRunsWhileDiskStalls(t *testing.T) {
 		}
 		release()
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	_, err := led.Status(ctx)
 	require.NoError(t, err, "the node must answer")

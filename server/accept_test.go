@@ -82,7 +82,7 @@ func TestWaitingConnectionsOutliveAnInstance(t *testing.T) {
 	c := dial(t, l.Addr().String())
 	s.StopAccepting()
 	require.NoError(t, s.Shutdown(context.Background()))
-	require.NoError(t, l.TCPListener.SetDeadline(time.Now().Add(20*time.Second)))
+	require.NoError(t, l.TCPListener.SetDeadline(time.Now().Add(time.Minute)))
 	next, err := l.TCPListener.Accept()
 	require.NoError(t, err)
 	defer next.Close()

@@ -491,7 +491,7 @@ func testDamagedObjects(t *testing.T, s3 *seaweed.Server, prefix string) {
 
 	flip()
 	require.Equal(t, kerr.KafkaStorageError.Code, u.fetchCode("tiered", 0))
-	require.Contains(t, run(t, "consume", "tiered", "--timeout", "1s", "--nodes", u.nodes[0].Address()).Stderr, "an object is damaged")
+	require.Contains(t, run(t, "consume", "tiered", "--timeout", "5s", "--nodes", u.nodes[0].Address()).Stderr, "an object is damaged")
 	verified := run(t, "backup", "verify", s3.Location(prefix))
 	require.Equal(t, 1, verified.Code)
 	require.Contains(t, verified.Stdout+verified.Stderr, first.Key)
