@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -110,29 +111,31 @@ func TestBackupOfAFileThatCannotBeRead(t *testing.T) {
 
 func TestServerEndsBackups(t *testing.T) {
 	t.Parallel()
-	var tight atomic.Bool
-	addr, s, _ := start(t, storage.Options{}, func(s *broker.Options) { s.Limits.Timeouts.BackupIdle, s.DiskTight = 200*time.Millisecond, tight.Load })
-	s.append(t, storage.Record{Value: []byte("v")})
-	read := wire.SnapshotReadRequest{Length: 8}
+	synctest.Test(t, func(t *testing.T) {
+		var tight atomic.Bool
+		connect, s := startInBubble(t, func(s *broker.Options) { s.Limits.Timeouts.BackupIdle, s.DiskTight = 200*time.Millisecond, tight.Load })
+		s.append(t, storage.Record{Value: []byte("v")})
+		read := wire.SnapshotReadRequest{Length: 8}
 
-	p := newPeer(t, addr)
-	p.snapshot()
-	for range 8 { // reading keeps it alive
-		time.Sleep(50 * time.Millisecond)
+		p := peerOn(t, connect())
+		p.snapshot()
+		for range 8 { // reading keeps it alive
+			time.Sleep(50 * time.Millisecond)
+			p.send(read)
+			require.Equal(t, wire.TypeSnapshotReadResponse, p.frame().Type)
+		}
+		require.Eventually(t, func() bool { return s.broker.Usage().Backups == 0 }, time.Minute, 10*time.Millisecond)
 		p.send(read)
-		require.Equal(t, wire.TypeSnapshotReadResponse, p.frame().Type)
-	}
-	require.Eventually(t, func() bool { return s.broker.Usage().Backups == 0 }, time.Minute, 10*time.Millisecond)
-	p.send(read)
-	require.Contains(t, p.refused(wire.CodeOverloaded), "has read nothing for 200ms")
+		require.Contains(t, p.refused(wire.CodeOverloaded), "has read nothing for 200ms")
 
-	p.snapshot()
-	tight.Store(true)
-	require.Eventually(t, func() bool { return s.broker.Usage().Backups == 0 }, time.Minute, 10*time.Millisecond)
-	p.send(read)
-	require.Contains(t, p.refused(wire.CodeOverloaded), "almost full")
-	p.send(wire.SnapshotRequest{})
-	require.Contains(t, p.refused(wire.CodeLogFull), "almost full")
+		p.snapshot()
+		tight.Store(true)
+		require.Eventually(t, func() bool { return s.broker.Usage().Backups == 0 }, time.Minute, 10*time.Millisecond)
+		p.send(read)
+		require.Contains(t, p.refused(wire.CodeOverloaded), "almost full")
+		p.send(wire.SnapshotRequest{})
+		require.Contains(t, p.refused(wire.CodeLogFull), "almost full")
+	})
 }
 
 func TestBackupsAreBounded(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"io"
 	"net"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -98,40 +99,24 @@ func TestStopAnswersLargeRequest(t *testing.T) {
 	require.NoError(t, <-done)
 }
 
-// oneConnListener first returns conn.
-type oneConnListener struct {
-	Listener
-	conn net.Conn
-}
-
-func (l *oneConnListener) Accept() (net.Conn, error) {
-	if c := l.conn; c != nil {
-		l.conn = nil
-		return c, nil
-	}
-	return l.Listener.Accept()
-}
-
 // After a failed write, the server writes nothing more, because it is unknown how much was written.
 func TestNoWriteAfterFailedWrite(t *testing.T) {
 	t.Parallel()
-	near, far := net.Pipe()
-	l := &oneConnListener{Listener: harness.Listen(t).(Listener), conn: far}
-	m := startSingle(t, l, t.TempDir(), storage.Options{}, func(s *broker.Options) { s.Limits.Timeouts.Write = time.Second })
-	defer m.Stop(t.Context())
-	s := m.current
-	defer near.Close()
-	b, err := wire.AppendRequest{Value: []byte("v")}.AppendTo(nil)
-	require.NoError(t, err)
-	b = fetchOne{Offset: 1, MaxBytes: 1 << 20, MinBytes: 1, WaitMillis: 100}.AppendTo(b)
-	_, err = near.Write(b)
-	require.NoError(t, err)
-	_, err = io.ReadFull(near, make([]byte, 5))
-	require.NoError(t, err)
-	require.Eventually(t, func() bool { return s.conns.Stats().Connections == 0 }, 30*time.Second, 10*time.Millisecond, "the server gives up")
-	rest, err := io.ReadAll(near)
-	require.NoError(t, err)
-	require.Empty(t, rest)
+	synctest.Test(t, func(t *testing.T) {
+		connect, s := startInBubble(t, func(s *broker.Options) { s.Limits.Timeouts.Write = time.Second })
+		c := connect()
+		b, err := wire.AppendRequest{Value: []byte("v")}.AppendTo(nil)
+		require.NoError(t, err)
+		b = fetchOne{Offset: 1, MaxBytes: 1 << 20, MinBytes: 1, WaitMillis: 100}.AppendTo(b)
+		_, err = c.Write(b)
+		require.NoError(t, err)
+		_, err = io.ReadFull(c, make([]byte, 5))
+		require.NoError(t, err)
+		require.Eventually(t, func() bool { return s.conns.Stats().Connections == 0 }, 30*time.Second, 10*time.Millisecond, "the server gives up")
+		rest, err := io.ReadAll(c)
+		require.NoError(t, err)
+		require.Empty(t, rest)
+	})
 }
 
 // An answer that is not sent from a mapped file takes memory until the client has read it.

@@ -17,6 +17,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -399,16 +400,18 @@ func TestShutdownAnswersArrivedRequests(t *testing.T) {
 // A client that pauses within a frame is disconnected. A client that pauses between frames is not.
 func TestFrameTimeout(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{}, func(s *broker.Options) { s.Limits.Timeouts.Frame = 2 * time.Second })
-	idle, half := dial(t, addr), dial(t, addr)
-	for i, c := range []net.Conn{idle, half} {
-		send(t, c, "0a000000 01 ffff")
-		send(t, c, "ffff 01000000 76")
-		expect(t, c, fmt.Sprintf("09000000 02 %02x00000000000000", i))
-	}
-	send(t, half, "0a000000 01 ff")
-	_, err := half.Read(make([]byte, 1))
-	require.ErrorIs(t, err, io.EOF) // idle has paused for longer than frameTimeout, too
-	send(t, idle, "09000000 03 0000000000000000")
-	expect(t, idle, "0a000000 04 ffffffff 01000000 76")
+	synctest.Test(t, func(t *testing.T) {
+		connect, _ := startInBubble(t, func(s *broker.Options) { s.Limits.Timeouts.Frame = 2 * time.Second })
+		idle, half := connect(), connect()
+		for i, c := range []net.Conn{idle, half} {
+			send(t, c, "0a000000 01 ffff")
+			send(t, c, "ffff 01000000 76")
+			expect(t, c, fmt.Sprintf("09000000 02 %02x00000000000000", i))
+		}
+		send(t, half, "0a000000 01 ff")
+		_, err := half.Read(make([]byte, 1))
+		require.ErrorIs(t, err, io.EOF) // idle has paused for longer than frameTimeout, too
+		send(t, idle, "09000000 03 0000000000000000")
+		expect(t, idle, "0a000000 04 ffffffff 01000000 76")
+	})
 }
