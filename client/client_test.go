@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -82,8 +83,11 @@ func (s *realServer) values() []string {
 // quick are options with short pauses between retries.
 var quick = Options{Backoff: time.Millisecond, MaxBackoff: 5 * time.Millisecond}
 
+// dialClient returns a client that by default tries one address at a time, so that a busy machine cannot change where it connects.
 func dialClient(t testing.TB, opts Options, addresses ...string) *Client {
 	t.Helper()
+	opts.fallbackDelay = cmp.Or(opts.fallbackDelay, time.Hour)
+	opts.DialTimeout = cmp.Or(opts.DialTimeout, time.Minute)
 	c, err := Dial(t.Context(), addresses, opts)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, c.Close()) })
@@ -219,43 +223,47 @@ func TestServerRestarts(t *testing.T) {
 }
 
 func TestAppendsGoToTheLeader(t *testing.T) {
-	t.Parallel()
-	leader := wiretest.Start(t, wiretest.Options{})
-	var asked atomic.Int32
-	follower := func(leader string) *wiretest.Server {
-		return wiretest.Start(t, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
-			if f.Type == wire.TypeReadRequest {
-				return nil
-			}
-			asked.Add(1)
-			return wiretest.NotLeader(leader)
-		}})
-	}
-	for name, addresses := range map[string][]string{
-		"named":         {follower(leader.Address()).Address()},
-		"named, listed": {follower(leader.Address()).Address(), leader.Address()},
-		"not named":     {follower("").Address(), follower("").Address(), leader.Address()},
-		"named wrongly": {follower(nowhere(t)).Address(), leader.Address()},
-	} {
-		t.Run(name, func(t *testing.T) {
+	inBubble(t, func(t *testing.T, m *server.Member) {
+		var asked atomic.Int32
+		follower := func(leader string) *wiretest.Server {
+			return wiretest.StartPiped(t, m, wiretest.Options{Script: func(int, wire.Frame) *wiretest.Action {
+				asked.Add(1)
+				return wiretest.NotLeader(leader)
+			}})
+		}
+		servers := pipeNetwork{
+			"leader:1":      wiretest.StartPiped(t, m, wiretest.Options{}),
+			"informed:1":    follower("leader:1"),
+			"misinformed:1": follower("nowhere:1"),
+			"uninformed:1":  follower(""),
+			"uninformed:2":  follower(""),
+		}
+		for _, test := range []struct {
+			addresses []string
+			followers int32
+		}{
+			{[]string{"informed:1"}, 1},
+			{[]string{"informed:1", "leader:1"}, 1},
+			{[]string{"uninformed:1", "uninformed:2", "leader:1"}, 2},
+			{[]string{"misinformed:1", "leader:1"}, 1},
+		} {
 			asked.Store(0)
-			c := dialClient(t, quick, addresses...)
+			c := dialClient(t, Options{Dial: servers.dial}, test.addresses...)
 			for range 3 {
 				_, err := c.Append(within(t, time.Minute), nil, []byte("v"))
-				require.NoError(t, err)
+				require.NoError(t, err, test.addresses)
 			}
-			require.Equal(t, leader.Address(), c.LeaderAddress())
-			require.LessOrEqual(t, int(asked.Load()), len(addresses)+1, "one request to each, and one more if connecting to the leader is slow")
-		})
-	}
-	require.Len(t, leader.Records(), 12)
+			require.Equal(t, "leader:1", c.LeaderAddress(), test.addresses)
+			require.Equal(t, test.followers, asked.Load(), "one request to each follower in %v", test.addresses)
+		}
+		require.Len(t, servers["leader:1"].Records(), 12)
 
-	f := follower(leader.Address())
-	c := dialClient(t, Options{NoRetry: true}, f.Address())
-	_, err := c.Append(t.Context(), nil, nil)
-	op := requireOutcome(t, ErrNotApplied, err)
-	require.ErrorIs(t, err, ErrElsewhere)
-	require.Equal(t, leader.Address(), op.Leader)
+		c := dialClient(t, Options{NoRetry: true, Dial: servers.dial}, "informed:1")
+		_, err := c.Append(t.Context(), nil, nil)
+		op := requireOutcome(t, ErrNotApplied, err)
+		require.ErrorIs(t, err, ErrElsewhere)
+		require.Equal(t, "leader:1", op.Leader)
+	})
 }
 
 // If a server refuses the connection, the client connects to another one.

@@ -62,7 +62,7 @@ func TestReadsStayAndAppendsGoToTheLeader(t *testing.T) {
 	require.Equal(t, cluster.Addresses()[1], c.Address())
 	require.Equal(t, cluster.Addresses()[0], c.LeaderAddress())
 	require.Equal(t, 5, k.of(2, wire.TypeReadRequest))
-	require.Contains(t, []int{1, 2}, k.of(2, wire.TypeAppendRequest), "it has named the leader; twice if connecting to the leader was slow")
+	require.Equal(t, 1, k.of(2, wire.TypeAppendRequest), "it has named the leader")
 	require.Equal(t, 5, k.of(1, wire.TypeAppendRequest))
 
 	cluster.Lead(3) // between two appends
@@ -70,7 +70,7 @@ func TestReadsStayAndAppendsGoToTheLeader(t *testing.T) {
 		_, err := c.Append(ctx, nil, nil)
 		require.NoError(t, err)
 	}
-	require.Contains(t, []int{6, 7}, k.of(1, wire.TypeAppendRequest), "it has named the new leader, once or twice")
+	require.Equal(t, 6, k.of(1, wire.TypeAppendRequest), "it has named the new leader")
 	require.Equal(t, 3, k.of(3, wire.TypeAppendRequest))
 	require.Equal(t, cluster.Addresses()[1], c.Address())
 	require.Len(t, cluster.Nodes[0].Records(), 8)
@@ -219,7 +219,7 @@ func TestUnresponsiveNodeDoesNotDelayConnecting(t *testing.T) {
 			return nil, ctx.Err()
 		}
 		return dialTCP(ctx, address)
-	}, DialTimeout: time.Hour} // longer than the test may take
+	}, fallbackDelay: defaultFallbackDelay, DialTimeout: time.Hour} // longer than the test may take
 	c := dialClient(t, opts, "dead:1", cluster.Addresses()[1])
 	_, err := c.Append(within(t, time.Minute), nil, nil)
 	require.NoError(t, err)
@@ -231,7 +231,7 @@ func TestSlowConnectionIsClosed(t *testing.T) {
 	t.Parallel()
 	slow, fast := wiretest.Start(t, wiretest.Options{}), wiretest.Start(t, wiretest.Options{})
 	slowConn := make(chan net.Conn, 1)
-	opts := Options{Dial: func(ctx context.Context, address string) (net.Conn, error) {
+	opts := Options{fallbackDelay: defaultFallbackDelay, Dial: func(ctx context.Context, address string) (net.Conn, error) {
 		if address == fast.Address() {
 			return dialTCP(ctx, address)
 		}
@@ -288,7 +288,9 @@ func TestIdempotentProducerThroughFailovers(t *testing.T) {
 		return nil
 	})
 	c := dialClient(t, quick, cluster.Addresses()[1], cluster.Addresses()[2])
-	p := newProducer(t, c, ProducerOptions{MaxBytes: 200, Idempotent: true})
+	// The small buffer makes Send keep pace with the appends. So the failovers are spread over the whole run, and a record
+	// reaches the producer's timeout only if progress stops.
+	p := newProducer(t, c, ProducerOptions{MaxBytes: 200, MaxBuffered: 2000, Idempotent: true})
 	const records = 3000
 	for i := range records {
 		if i%500 == 250 {

@@ -1,9 +1,11 @@
 package client
 
 import (
+	"context"
 	"net"
 	"os"
 	"runtime"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,6 +16,20 @@ import (
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/tests/wiretest"
 )
+
+// pipeNetwork has the servers of a synctest bubble, by their addresses.
+type pipeNetwork map[string]*wiretest.Server
+
+// dial is for Options.Dial.
+func (n pipeNetwork) dial(_ context.Context, address string) (net.Conn, error) {
+	s := n[address]
+	if s == nil {
+		return nil, syscall.ECONNREFUSED
+	}
+	near, far := net.Pipe()
+	s.Serve(far)
+	return near, nil
+}
 
 // inBubble runs a test in a synctest bubble. Its real server runs outside, and takes none of the bubble's time.
 func inBubble(t *testing.T, test func(t *testing.T, m *server.Member)) {

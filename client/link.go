@@ -17,6 +17,7 @@ type link struct {
 	client      *Client
 	peer        *link         // another link, whose connection this one shares if both have the same address; may be nil
 	connectLock chan struct{} // held while connecting
+	slowLeader  slowLeader    // guarded by connectLock
 
 	mu     sync.Mutex
 	conn   *conn     // the last connection, which may be lost; nil if there was none
@@ -60,6 +61,8 @@ type target struct {
 	address string
 	index   int // index in the client's addresses; -1: a leader that a server has named
 }
+
+func (t target) isLeader() bool { return t.index < 0 }
 
 // targets returns the addresses to try, in order. l.mu is held.
 func (l *link) targets() []target {
@@ -150,9 +153,30 @@ func join(errs []error) error {
 	return errors.Join(errs...)
 }
 
-// fallbackDelay is the time after which the next address is tried, too. So a machine that is down does not delay the
-// client by DialTimeout.
-const fallbackDelay = 250 * time.Millisecond
+// slowLeader is a leader that a server has named, and that has not accepted a connection before another node did.
+type slowLeader struct {
+	address   string
+	headStart time.Duration // for the next attempt
+}
+
+// headStart returns how long an attempt to connect to t runs before the next target is tried, too. connectLock is held.
+func (l *link) headStart(t target) time.Duration {
+	if t.isLeader() && t.address == l.slowLeader.address {
+		return l.slowLeader.headStart
+	}
+	return l.client.opts.fallbackDelay
+}
+
+// adjustHeadStart doubles the head start of a named leader that another node has overtaken. With a short fixed head start, the
+// client would never reach a distant leader, because it would always return to the follower that it is connected to. With a long
+// one, a dead leader would delay each failover. connectLock is held.
+func (l *link) adjustHeadStart(leader target, overtaken bool) {
+	if !overtaken {
+		l.slowLeader = slowLeader{}
+		return
+	}
+	l.slowLeader = slowLeader{leader.address, min(2*l.headStart(leader), l.client.opts.DialTimeout)}
+}
 
 // dialResult is the result of one attempt to connect.
 type dialResult struct {
@@ -163,7 +187,7 @@ type dialResult struct {
 }
 
 // dialAll tries each target once, and uses the first connection. It starts with the next target after a failure or
-// after fallbackDelay.
+// after the head start of the previous one. connectLock is held.
 func (l *link) dialAll(ctx context.Context) (*conn, error) {
 	l.mu.Lock()
 	targets := l.targets()
@@ -184,7 +208,7 @@ func (l *link) dialAll(ctx context.Context) (*conn, error) {
 			}
 			t := started
 			started++
-			next.Reset(fallbackDelay)
+			next.Reset(l.headStart(targets[t]))
 			if c := l.shared(targets[t].address); c != nil {
 				results <- dialResult{target: t, conn: c, shared: true}
 			} else if !l.client.spawn(func() { results <- l.dial(dialling, t, targets[t].address) }) {
@@ -193,6 +217,10 @@ func (l *link) dialAll(ctx context.Context) (*conn, error) {
 		case d := <-results:
 			finished++
 			if d.err == nil {
+				if first := targets[0]; first.isLeader() {
+					overtaken := d.conn.address != first.address && errs[0] == nil
+					l.adjustHeadStart(first, overtaken)
+				}
 				l.closeLate(results, started-finished)
 				return l.use(d.conn, targets[d.target]), nil
 			}
@@ -260,7 +288,7 @@ func (l *link) use(c *conn, t target) *conn {
 	if l == l.client.lead {
 		c.watch(func() { l.client.spawn(func() { l.client.findNewLeader(c) }) })
 	}
-	if t.index >= 0 {
+	if !t.isLeader() {
 		l.next, l.leader = t.index, ""
 	}
 	return c

@@ -24,7 +24,7 @@ type Options struct {
 	MaxInFlightBytes int
 
 	// DialTimeout limits one attempt to connect to one address; 0 means 5 s. After 250 ms the client also tries the
-	// next address.
+	// next address. If the leader needs longer than that, the client waits twice as long for it in each further attempt.
 	DialTimeout time.Duration
 
 	// Backoff and MaxBackoff are the shortest and the longest pause before the client tries all addresses again; 0
@@ -48,6 +48,10 @@ type Options struct {
 	// Dial connects to an address. It must return when its context ends, and must be safe for concurrent use. nil means
 	// TCP, with keep-alive probes that detect a dead machine after 8 s.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
+
+	// fallbackDelay is the time after which the next address is tried, too, so that a machine that is down does not delay
+	// the client by DialTimeout. Only tests set it.
+	fallbackDelay time.Duration
 }
 
 const (
@@ -55,6 +59,7 @@ const (
 	defaultMaxInFlight      = 8192
 	defaultMaxInFlightBytes = 8 << 20
 	defaultDialTimeout      = 5 * time.Second
+	defaultFallbackDelay    = 250 * time.Millisecond
 	defaultBackoff          = 50 * time.Millisecond
 	defaultMaxBackoff       = 2 * time.Second
 )
@@ -84,6 +89,7 @@ func (o Options) withDefaults() Options {
 	o.MaxInFlightBytes = cmp.Or(o.MaxInFlightBytes, defaultMaxInFlightBytes)
 	o.StallTimeout = cmp.Or(o.StallTimeout, defaultStallTimeout)
 	o.DialTimeout = cmp.Or(o.DialTimeout, defaultDialTimeout)
+	o.fallbackDelay = cmp.Or(o.fallbackDelay, defaultFallbackDelay)
 	o.Backoff = cmp.Or(o.Backoff, defaultBackoff)
 	o.MaxBackoff = max(cmp.Or(o.MaxBackoff, defaultMaxBackoff), o.Backoff)
 	return o

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"net"
 	"runtime"
 	"sync"
 	"testing"
@@ -104,11 +103,7 @@ func TestProducerKeepsWholeRecords(t *testing.T) {
 // bubbled returns a client and its server, connected by pipes, for synctest.
 func bubbled(t *testing.T, m *server.Member, o wiretest.Options, opts Options) (*Client, *wiretest.Server) {
 	s := wiretest.StartPiped(t, m, o)
-	opts.Dial = func(context.Context, string) (net.Conn, error) {
-		near, far := net.Pipe()
-		s.Serve(far)
-		return near, nil
-	}
+	opts.Dial = pipeNetwork{"pipe:1": s}.dial
 	return dialClient(t, opts, "pipe:1"), s
 }
 
