@@ -48,6 +48,9 @@ type Store struct {
 	node      *replication.Node
 	follower  *statelog.Follower
 	passwords *passwordCache
+	// startedJoining says that the node had yet to copy the cluster's log when it started. Its role does not show when it has
+	// the users, because a node can become a voter before the entries that it has copied are readable.
+	startedJoining bool
 
 	loginRequired atomic.Bool   // is never reset
 	remembered    atomic.Uint64 // the version in LoginRequiredFile
@@ -57,9 +60,10 @@ type Store struct {
 	encoded []byte // the last record that the follower has applied, until it is parsed; loading guards it
 }
 
-// NewStore returns the store of a node with its data directory.
+// NewStore returns the store of a node with its data directory. It must be called before the node accepts connections from other nodes.
 func NewStore(node *replication.Node, dir string, keys *Keyring, logger *slog.Logger) *Store {
 	s := &Store{keys: keys, dir: dir, logger: logger, node: node, passwords: newPasswordCache()}
+	s.startedJoining = s.joining(context.Background())
 	s.follower = statelog.NewFollower(node, wire.UsersTopic, func(r *storage.Record) error {
 		s.encoded = append(s.encoded[:0], r.Value...)
 		return nil
@@ -94,8 +98,8 @@ func (s *Store) CheckSecret() error {
 	return nil
 }
 
-// Table returns the newest users in this node's log. If the node is joining, or LoginRequiredFile names a newer version, it
-// first waits up to patience for a barrier. The error is a fault.
+// Table returns the newest users in this node's log. If the node has not read them since it began to join, or LoginRequiredFile
+// names a newer version, it first waits up to patience for a barrier. The error is a fault.
 func (s *Store) Table(ctx context.Context, patience time.Duration) (*Table, error) {
 	version, err := s.version()
 	if err != nil {
@@ -105,7 +109,8 @@ func (s *Store) Table(ctx context.Context, patience time.Duration) (*Table, erro
 	if loaded != nil && loaded.version == version {
 		return loaded, nil
 	}
-	if version < s.remembered.Load() || loaded == nil && s.mayHaveUsers() && s.joining(ctx) {
+	mayMissUsers := loaded == nil && s.mayHaveUsers() && (s.startedJoining || s.joining(ctx))
+	if mayMissUsers || version < s.remembered.Load() {
 		if err := s.catchUp(ctx, patience); err != nil {
 			return nil, err
 		}
