@@ -149,7 +149,7 @@ func (w *world) restart(n *node) {
 	if err != nil {
 		w.violated("node %d: open the new log: %v", n.id, err)
 	}
-	end, kept := log.FirstPlace(), w.objectsOfNewLog(log)
+	end, rebuilt := log.FirstPlace(), w.catalogOfNewLog(log)
 	if err := log.Close(); err != nil {
 		w.violated("node %d: %v", n.id, err)
 	}
@@ -172,7 +172,7 @@ func (w *world) restart(n *node) {
 	if uint64(len(w.records)) != end.Offset {
 		w.violated("node %d: the new log begins at offset %d, after %d records", n.id, end.Offset, len(w.records))
 	}
-	w.unrecord(kept, n.oldCommit)
+	w.unrecord(rebuilt, n.oldCommit)
 	w.lastCommitted, w.places[end.Index] = end.Index, end
 	w.fenceAll(end.Index)
 	for i, p := range old.partitions {

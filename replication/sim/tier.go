@@ -137,6 +137,7 @@ func (w *world) localStart(p *partition) uint64 {
 
 // recording is an object that the log has recorded.
 type recording struct {
+	id          repository.TieredID
 	key         string
 	first       *record
 	end         uint64
@@ -157,7 +158,9 @@ func (w *world) addObjects(e *storage.Entry) {
 		objects, _ := w.catalog.Objects(p.number) // the model has no SetTiered
 		for _, o := range objects.From(p.tiered) {
 			w.stats.Objects++
-			p.tiered, w.recordings = o.End, append(w.recordings, recording{key: o.Key(), first: p.between(o.First, o.End)[0], end: o.End, index: e.Index})
+			p.tiered = o.End
+			first := p.between(o.First, o.End)[0]
+			w.recordings = append(w.recordings, recording{id: o.TieredID, key: o.Key(), first: first, end: o.End, index: e.Index})
 			if o.Term != e.Term {
 				w.violated("entry %d of term %d records the object %s of another term", e.Index, e.Term, o.Key())
 			}
@@ -166,8 +169,8 @@ func (w *world) addObjects(e *storage.Entry) {
 	w.bucket.checkKept(math.MaxUint64)
 }
 
-// objectsOfNewLog returns the live objects in the checkpoint with which a rebuilt log begins.
-func (w *world) objectsOfNewLog(log *storage.Log) catalog.Objects {
+// catalogOfNewLog returns the catalog in the checkpoint with which a rebuilt log begins.
+func (w *world) catalogOfNewLog(log *storage.Log) *catalog.Catalog {
 	c, first := catalog.New(0, catalog.DefaultPolicy), log.FirstPlace()
 	c.Reset(first)
 	for c.Next() <= log.LastPlace().Index {
@@ -181,13 +184,23 @@ func (w *world) objectsOfNewLog(log *storage.Log) catalog.Objects {
 		}
 		c.Commit(e.Index)
 	}
-	return liveObjects(c)
+	return c
+}
+
+// knowsObject reports whether a catalog has an object, which may be live or dead.
+func knowsObject(c *catalog.Catalog, id repository.TieredID) bool {
+	unknown, err := c.Unknown([]repository.TieredID{id}, 0)
+	return err == nil && len(unknown) == 0
 }
 
 // unrecord makes the model forget the objects that a rebuilt log has not kept. Only entries after index committed may have recorded them.
-func (w *world) unrecord(kept catalog.Objects, committed uint64) {
+func (w *world) unrecord(rebuilt *catalog.Catalog, committed uint64) {
+	kept := liveObjects(rebuilt)
 	first := slices.IndexFunc(w.recordings, func(r recording) bool {
-		return r.dead == 0 && !slices.ContainsFunc(kept, func(o catalog.Object) bool { return o.Key() == r.key })
+		if r.dead != 0 { // the new cluster appends no sweep for an object that it does not know, so the model would keep it forever
+			return r.index > committed && knowsObject(w.catalog, r.id) && !knowsObject(rebuilt, r.id)
+		}
+		return !slices.ContainsFunc(kept, func(o catalog.Object) bool { return o.Key() == r.key })
 	})
 	if first < 0 {
 		return
