@@ -66,7 +66,7 @@ type Config struct {
 	// is left of them. 0 means 864,000: a day with 10 ticks per second.
 	AwayTicks int
 	// Hold, if set, returns an index after which the leader lets no member clean, unless a disk is full or aborted ranges pile up. The log
-	// then also gets marks without any topic that expires. Only Tick calls Hold.
+	// then also gets marks without any topic that expires.
 	Hold func() uint64
 	// SegmentBytes is the size of the log's segments. It should be the same on all nodes. 0 means
 	// storage.DefaultSegmentBytes.
