@@ -295,7 +295,7 @@ func TestAPIConditionalAppendsRace(t *testing.T) {
 
 // The largest record passes through a follower. Its JSON is six times as long, and more than a request may have of memory.
 func TestAPILargestRecord(t *testing.T) {
-	t.Parallel()
+	// Not parallel: on a busy machine, its load would delay the heartbeats of all clusters in this process.
 	c := startCluster(t, 3, func(o *MemberOptions) { o.Server.MaxMemory = 320 << 20 })
 	c.whole(0)
 	a := newAPI(t, c.followers(c.leader())[0].addr)

@@ -41,8 +41,8 @@ func appendOfSize(partition uint32, size int) *core.Append {
 
 // The largest entry reaches followers, a wiped node and clients. A larger one is refused, and appends go on.
 func TestLargestEntry(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3)
+	// Not parallel: on a busy machine, its load would delay the heartbeats of all clusters in this process.
+	c := startCluster(t, 3, func(o *MemberOptions) { o.Conf.Timeout = patience })
 	led := c.leader()
 	partition := led.dial().create("large", 1)[0]
 	require.ErrorIs(t, led.current.node.Append(t.Context(), appendOfSize(partition, storage.MaxEntryBytes+1)), storage.ErrTooLarge)
@@ -120,7 +120,7 @@ func (n *testNode) awaitCompacted(partition uint32, index uint64) {
 // A key in a well compressed batch is deleted. The other records stay readable, and a wiped node can join, also if the cleaner
 // cannot compress the batch well enough to remove the record.
 func TestCompactWellCompressedBatch(t *testing.T) {
-	t.Parallel()
+	// Not parallel: on a busy machine, its load would delay the heartbeats of all clusters in this process.
 	tests := map[string]struct {
 		count, size int
 		pending     uint64  // 1 if the tombstone's entry never counts as compacted

@@ -106,7 +106,7 @@ func commitRange(group string, first, count, metadata int) *kmsg.OffsetCommitReq
 
 // A commit that no entry can hold is refused. A group with more offsets than one entry can hold can be deleted.
 func TestKafkaLargeCommit(t *testing.T) {
-	t.Parallel()
+	// Not parallel: on a busy machine, its load would delay the heartbeats of all clusters in this process.
 	k := startCluster(t, 3)
 	k.whole(0)
 	led, group := k.leader(), strings.Repeat("g", 1024)

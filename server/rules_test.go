@@ -165,14 +165,14 @@ func TestEachReadRepairs(t *testing.T) {
 		},
 		"ListOffsets": func() {
 			a := askKafka[*kmsg.ListOffsetsResponse](t, dial(t, n.addr), &kmsg.ListOffsetsRequest{Topics: []kmsg.ListOffsetsRequestTopic{
-				{Topic: "default", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: 1}}},
+				{Topic: "default", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: 1, CurrentLeaderEpoch: -1}}},
 			}})
 			require.NoError(t, kerr.ErrorForCode(a.Topics[0].Partitions[0].ErrorCode))
 			require.Positive(t, a.Topics[0].Partitions[0].Timestamp)
 		},
 		"Kafka's fetch": func() {
 			a := askKafka[*kmsg.FetchResponse](t, dial(t, n.addr), &kmsg.FetchRequest{Topics: []kmsg.FetchRequestTopic{
-				{Topic: "default", Partitions: make([]kmsg.FetchRequestTopicPartition, 1)},
+				{Topic: "default", Partitions: []kmsg.FetchRequestTopicPartition{{CurrentLeaderEpoch: -1, LastFetchedEpoch: -1}}},
 			}})
 			require.Contains(t, string(a.Topics[0].Partitions[0].RecordBatches), value)
 		},

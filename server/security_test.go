@@ -463,7 +463,7 @@ func TestChangeSecret(t *testing.T) {
 }
 
 func TestConnectionsThatNeverLogIn(t *testing.T) {
-	t.Parallel()
+	// Not parallel: on a busy machine, its load would delay the heartbeats of all clusters in this process.
 	c := startSecure(t, 3, true, func(s *broker.Options) { s.Limits.Timeouts.Guest = time.Hour })
 	term, slow := c.led.Status().Cluster.Term, dial(t, c.led.addr)
 	require.NoError(t, slow.SetDeadline(time.Time{}))

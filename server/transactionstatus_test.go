@@ -99,8 +99,10 @@ func TestTailsDuringTransactions(t *testing.T) {
 	t.Parallel()
 	const producers, rounds, partitions = 4, 40, 3
 	c := startCluster(t, 3)
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
+	stalled := time.AfterFunc(patience, cancel)
+	defer stalled.Stop()
 	require.NoError(t, connect(t, c.leader().addr, client.Options{}).CreateTopics(ctx, partitions, "orders"))
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
@@ -117,6 +119,7 @@ func TestTailsDuringTransactions(t *testing.T) {
 					assert.Equal(t, "commit: true", string(r.Value))
 					assert.False(t, seen[string(r.Key)])
 					seen[string(r.Key)] = true
+					stalled.Reset(patience)
 				}
 				assert.NoError(t, tail.Err())
 			})

@@ -3,10 +3,9 @@ package main
 import (
 	"context"
 	"fmt"
-	"os"
+	"io"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -138,12 +137,13 @@ $`, got.stderr)
 func TestInterruptedCreationOfTopics(t *testing.T) {
 	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
-	stdin, source, err := os.Pipe()
-	require.NoError(t, err)
-	defer stdin.Close()
+	stdin, source := io.Pipe()
 	defer source.Close()
 	ctx, interrupt := context.WithCancel(t.Context())
-	time.AfterFunc(50*time.Millisecond, interrupt)
+	go func() {
+		_, _ = source.Write(nil) // returns when the command reads its input
+		interrupt()
+	}()
 	got := runCommand(ctx, stdin, "topic", "create", "--nodes", s.Address(), "--stdin")
 	require.Equal(t, result{exitFailed, "created 0 topics\n", "zue-client: interrupted\n"}, got)
 }

@@ -96,9 +96,24 @@ func (s *server) dial() socket {
 	s.t.Helper()
 	c, err := net.Dial("tcp", s.Address())
 	require.NoError(s.t, err)
-	require.NoError(s.t, c.SetDeadline(time.Now().Add(60*time.Second)))
 	s.t.Cleanup(func() { c.Close() })
 	return socket{s.t, c}
+}
+
+// Read fails after harness.Timeout. Each call has its own deadline, so that a long test fails only if progress stops.
+func (c socket) Read(b []byte) (int, error) {
+	if err := c.SetReadDeadline(time.Now().Add(harness.Timeout)); err != nil {
+		return 0, err
+	}
+	return c.Conn.Read(b)
+}
+
+// Write has its own deadline, like Read.
+func (c socket) Write(b []byte) (int, error) {
+	if err := c.SetWriteDeadline(time.Now().Add(harness.Timeout)); err != nil {
+		return 0, err
+	}
+	return c.Conn.Write(b)
 }
 
 func appendFrame(key, value []byte) []byte {

@@ -128,8 +128,6 @@ func TestKill(t *testing.T) {
 		s := startServer(t, dir)
 		var mu sync.Mutex
 		var wg sync.WaitGroup
-		enough := make(chan struct{})
-		var once sync.Once
 		before := len(acked)
 		for w := range 8 {
 			c := s.dial()
@@ -142,18 +140,15 @@ func TestKill(t *testing.T) {
 					}
 					mu.Lock()
 					acked[off] = v
-					if len(acked) > before+500*(round+1) {
-						once.Do(func() { close(enough) })
-					}
 					mu.Unlock()
 				}
 			})
 		}
-		select {
-		case <-enough:
-		case <-time.After(60 * time.Second):
-			t.Error("appends are too slow")
-		}
+		harness.AwaitCount(t, "acknowledged appends", before+500*(round+1), func() int {
+			mu.Lock()
+			defer mu.Unlock()
+			return len(acked)
+		})
 		s.Kill()
 		wg.Wait()
 	}
