@@ -38,6 +38,8 @@ type Client struct {
 	main      *link // for requests that any server answers
 	lead      *link // for requests that only the leader answers
 
+	spares sync.Map // has a chan *conn for each address for which dialSpare is running
+
 	closed context.Context // ends with Close
 	cancel context.CancelFunc
 	tasks  sync.WaitGroup // goroutines started by spawn
@@ -119,6 +121,21 @@ func (c *Client) spawn(f func()) bool {
 	}
 	c.tasks.Go(f)
 	return true
+}
+
+// dial makes a new connection within Options.DialTimeout. Close closes it.
+func (c *Client) dial(ctx context.Context, address string) (*conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.opts.DialTimeout)
+	defer cancel()
+	cn, err := dialConn(ctx, address, c.opts)
+	if err != nil {
+		return nil, err
+	}
+	if !c.track(cn) {
+		cn.Close()
+		return nil, ErrClosed
+	}
+	return cn, nil
 }
 
 // track lets Close close the connection. It returns false if the client is closed.

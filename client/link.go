@@ -17,7 +17,6 @@ type link struct {
 	client      *Client
 	peer        *link         // another link, whose connection this one shares if both have the same address; may be nil
 	connectLock chan struct{} // held while connecting
-	slowLeader  slowLeader    // guarded by connectLock
 
 	mu     sync.Mutex
 	conn   *conn     // the last connection, which may be lost; nil if there was none
@@ -61,8 +60,6 @@ type target struct {
 	address string
 	index   int // index in the client's addresses; -1: a leader that a server has named
 }
-
-func (t target) isLeader() bool { return t.index < 0 }
 
 // targets returns the addresses to try, in order. l.mu is held.
 func (l *link) targets() []target {
@@ -153,31 +150,6 @@ func join(errs []error) error {
 	return errors.Join(errs...)
 }
 
-// slowLeader is a leader that a server has named, and that has not accepted a connection before another node did.
-type slowLeader struct {
-	address   string
-	headStart time.Duration // for the next attempt
-}
-
-// headStart returns how long an attempt to connect to t runs before the next target is tried, too. connectLock is held.
-func (l *link) headStart(t target) time.Duration {
-	if t.isLeader() && t.address == l.slowLeader.address {
-		return l.slowLeader.headStart
-	}
-	return l.client.opts.fallbackDelay
-}
-
-// adjustHeadStart doubles the head start of a named leader that another node has overtaken. With a short fixed head start, the
-// client would never reach a distant leader, because it would always return to the follower that it is connected to. With a long
-// one, a dead leader would delay each failover. connectLock is held.
-func (l *link) adjustHeadStart(leader target, overtaken bool) {
-	if !overtaken {
-		l.slowLeader = slowLeader{}
-		return
-	}
-	l.slowLeader = slowLeader{leader.address, min(2*l.headStart(leader), l.client.opts.DialTimeout)}
-}
-
 // dialResult is the result of one attempt to connect.
 type dialResult struct {
 	target int
@@ -187,7 +159,7 @@ type dialResult struct {
 }
 
 // dialAll tries each target once, and uses the first connection. It starts with the next target after a failure or
-// after the head start of the previous one. connectLock is held.
+// after Options.fallbackDelay.
 func (l *link) dialAll(ctx context.Context) (*conn, error) {
 	l.mu.Lock()
 	targets := l.targets()
@@ -208,7 +180,7 @@ func (l *link) dialAll(ctx context.Context) (*conn, error) {
 			}
 			t := started
 			started++
-			next.Reset(l.headStart(targets[t]))
+			next.Reset(l.client.opts.fallbackDelay)
 			if c := l.shared(targets[t].address); c != nil {
 				results <- dialResult{target: t, conn: c, shared: true}
 			} else if !l.client.spawn(func() { results <- l.dial(dialling, t, targets[t].address) }) {
@@ -217,11 +189,13 @@ func (l *link) dialAll(ctx context.Context) (*conn, error) {
 		case d := <-results:
 			finished++
 			if d.err == nil {
-				if first := targets[0]; first.isLeader() {
-					overtaken := d.conn.address != first.address && errs[0] == nil
-					l.adjustHeadStart(first, overtaken)
-				}
 				l.closeLate(results, started-finished)
+				for i, t := range targets[:d.target] {
+					overtaken := errs[i] == nil && t.address != d.conn.address
+					if overtaken {
+						l.client.dialSpare(t.address)
+					}
+				}
 				return l.use(d.conn, targets[d.target]), nil
 			}
 			errs[d.target] = d.err
@@ -253,12 +227,10 @@ func (l *link) shared(address string) *conn {
 
 // dial tries one address.
 func (l *link) dial(ctx context.Context, target int, address string) dialResult {
-	ctx, cancel := context.WithTimeout(ctx, l.client.opts.DialTimeout)
-	defer cancel()
-	c, err := dialConn(ctx, address, l.client.opts)
-	if err == nil && !l.client.track(c) {
-		c.Close()
-		err = ErrClosed
+	var err error
+	c := l.client.takeSpare(address)
+	if c == nil {
+		c, err = l.client.dial(ctx, address)
 	}
 	if err == nil {
 		l.client.followCluster(c, l == l.client.main)
@@ -288,7 +260,7 @@ func (l *link) use(c *conn, t target) *conn {
 	if l == l.client.lead {
 		c.watch(func() { l.client.spawn(func() { l.client.findNewLeader(c) }) })
 	}
-	if !t.isLeader() {
+	if t.index >= 0 {
 		l.next, l.leader = t.index, ""
 	}
 	return c

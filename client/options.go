@@ -24,7 +24,7 @@ type Options struct {
 	MaxInFlightBytes int
 
 	// DialTimeout limits one attempt to connect to one address; 0 means 5 s. After 250 ms the client also tries the
-	// next address. If the leader needs longer than that, the client waits twice as long for it in each further attempt.
+	// next address. If that one is faster, the client connects to the slower one in the background, for a later retry.
 	DialTimeout time.Duration
 
 	// Backoff and MaxBackoff are the shortest and the longest pause before the client tries all addresses again; 0
