@@ -110,7 +110,6 @@ func TestBackupOfAFileThatCannotBeRead(t *testing.T) {
 }
 
 func TestServerEndsBackups(t *testing.T) {
-	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var tight atomic.Bool
 		connect, s := startInBubble(t, func(s *broker.Options) { s.Limits.Timeouts.BackupIdle, s.DiskTight = 200*time.Millisecond, tight.Load })

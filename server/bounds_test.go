@@ -101,7 +101,6 @@ func TestStopAnswersLargeRequest(t *testing.T) {
 
 // After a failed write, the server writes nothing more, because it is unknown how much was written.
 func TestNoWriteAfterFailedWrite(t *testing.T) {
-	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		connect, s := startInBubble(t, func(s *broker.Options) { s.Limits.Timeouts.Write = time.Second })
 		c := connect()

@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"net"
+	"runtime"
 	"sync"
 	"testing"
 	"time"
@@ -15,7 +16,11 @@ import (
 
 // startInBubble is like start, for tests of the server's timeouts that run on the fake clock of synctest. Clients connect through
 // pipes, because that clock stands still while any goroutine waits for a socket. A write to a pipe waits until the server reads it.
+//
+// The test must not be parallel. Some objects in global pools have channels, and the process dies if a channel leaves its bubble.
 func startInBubble(t *testing.T, tune ...func(*broker.Options)) (connect func() net.Conn, s *instance) {
+	emptyPools()
+	t.Cleanup(emptyPools)
 	l := &pipeListener{conns: make(chan net.Conn)}
 	m := startSingle(t, l, t.TempDir(), storage.Options{}, tune...)
 	t.Cleanup(func() { require.NoError(t, m.Stop(context.Background())) })
@@ -27,6 +32,12 @@ func startInBubble(t *testing.T, tune ...func(*broker.Options)) (connect func() 
 		return near
 	}
 	return connect, m.current
+}
+
+// emptyPools empties each sync.Pool, whose objects survive one garbage collection.
+func emptyPools() {
+	runtime.GC()
+	runtime.GC()
 }
 
 // pipeListener accepts the connections that are sent to conns.

@@ -399,7 +399,6 @@ func TestShutdownAnswersArrivedRequests(t *testing.T) {
 
 // A client that pauses within a frame is disconnected. A client that pauses between frames is not.
 func TestFrameTimeout(t *testing.T) {
-	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		connect, _ := startInBubble(t, func(s *broker.Options) { s.Limits.Timeouts.Frame = 2 * time.Second })
 		idle, half := connect(), connect()
