@@ -51,7 +51,7 @@
  *     Functions that can fail return ZUE_EFORKED at once. This includes children of _Fork and clone
  *     (since Linux 4.14), but not of vfork, which share the parent's memory. posix_spawn, system
  *     and popen work. Files are close-on-exec; until exec, a child holds the locks of its parent's
- *     logs. A program that becomes a daemon with daemon() or fork must exec itself, or load
+ *     open logs. A program that becomes a daemon with daemon() or fork must exec itself, or load
  *     libzue.so with dlopen afterwards. The library never uses the descriptors 0, 1 and 2, even if
  *     they are closed.
  *   - Signals: the runtime handles SIGSEGV, SIGBUS, SIGFPE, SIGPIPE and SIGURG. It passes the first

@@ -134,13 +134,21 @@ func (OS) Lock(name string, shared bool) (io.Closer, error) {
 		return nil, fmt.Errorf("%s: %w%s", name, ErrLocked, holder(f))
 	}
 	if shared {
-		return f, nil
+		return lockedFile{f}, nil
 	}
 	// Ignore errors: the lock is valid without the id.
 	if f.Truncate(0) == nil {
 		_, _ = f.WriteAt([]byte(strconv.Itoa(os.Getpid())+"\n"), 0)
 	}
-	return f, nil
+	return lockedFile{f}, nil
+}
+
+type lockedFile struct{ *os.File }
+
+// Close releases the lock explicitly, because a child process that another goroutine is starting shares it until its exec.
+func (f lockedFile) Close() error {
+	_ = unix.Flock(int(f.Fd()), unix.LOCK_UN) // otherwise, closing the last descriptor releases it
+	return f.File.Close()
 }
 
 // holder describes the process that holds the lock on f.

@@ -2,6 +2,7 @@ package vfs
 
 import (
 	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -16,4 +17,21 @@ func TestNotResidentIfUnknown(t *testing.T) {
 	require.True(t, resident(page))
 	require.False(t, resident(page[1:]), "mincore refuses an address within a page")
 	require.NoError(t, unix.Munmap(page))
+}
+
+// Between fork and exec, a child process has a copy of each descriptor. That must not keep a closed lock alive.
+func TestClosedLockIsFreeDespiteCopyOfDescriptor(t *testing.T) {
+	name := filepath.Join(t.TempDir(), "lock")
+	for _, shared := range []bool{false, true} {
+		lock, err := OS{}.Lock(name, shared)
+		require.NoError(t, err)
+		inherited, err := unix.Dup(int(lock.(interface{ Fd() uintptr }).Fd()))
+		require.NoError(t, err)
+		require.NoError(t, lock.Close())
+
+		next, err := OS{}.Lock(name, false)
+		require.NoError(t, err)
+		require.NoError(t, next.Close())
+		require.NoError(t, unix.Close(inherited))
+	}
 }
