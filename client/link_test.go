@@ -106,6 +106,7 @@ func TestUnusedSpareConnectionIsClosed(t *testing.T) {
 			defer c.mu.Unlock()
 			for _, cn := range c.conns {
 				if cn.usable() {
+					require.NotNil(t, cn.cluster.Load(), "the client could not notice that %s was replaced", cn.address)
 					addresses = append(addresses, cn.address)
 				}
 			}

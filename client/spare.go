@@ -21,6 +21,7 @@ func (c *Client) dialSpare(address string) {
 		if err != nil {
 			return // the next race tries the address again
 		}
+		c.learnCluster(cn) // findNewLeader needs the term, in case the server dies silently while the connection waits
 		select {
 		case offer <- cn:
 		case <-cn.finished: // the server or Client.Close has closed it
