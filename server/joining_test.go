@@ -37,17 +37,9 @@ func TestJoiningNodeNeverServesAnonymousClients(t *testing.T) {
 	c := startSecure(t, 3, false)
 	wiped := c.followers(c.led)[0]
 	wiped.stop()
-	require.NoError(t, os.RemoveAll(wiped.dir))
-	o := wiped.options(wiped.listen())
-	o.Storage.FS = slowState{}
-	var err error
-	wiped.Member, err = StartMember(o)
-	require.NoError(t, err)
-
+	wiped.startEmpty(func(o *MemberOptions) { o.Storage.FS = slowState{} })
 	c.eventually("the node asks for authentication", func() error {
-		conn := dial(t, wiped.addr)
-		defer conn.Close()
-		_, err := wire.Exchange(conn, wire.UsersRequest{}.AppendTo(nil), wire.TypeUsersResponse)
+		err := wiped.listUsersAnonymously()
 		var refusal *wire.Error
 		require.ErrorAs(t, err, &refusal, "an anonymous client has the permissions of an administrator")
 		if refusal.Code != wire.CodeUnauthenticated {
@@ -55,4 +47,39 @@ func TestJoiningNodeNeverServesAnonymousClients(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+// A node with only a weak secret cannot belong to a cluster with users. That changes when the operator adds the right one to the file.
+func TestJoiningNodeWithCorrectedSecretRefusesAnonymousClients(t *testing.T) {
+	t.Parallel()
+	c := startSecure(t, 3, false)
+	for _, n := range c.nodes {
+		n.stop()
+	}
+	wiped := c.nodes[2]
+	wiped.startEmpty(func(o *MemberOptions) { writeFile(t, o.SecretFile, "changeme") })
+	require.NoError(t, wiped.listUsersAnonymously())
+
+	writeFile(t, wiped.opts.SecretFile, testSecret+"\nchangeme\n")
+	require.Eventually(t, func() bool { return len(wiped.keys.Secrets()) == 2 }, patience, 10*time.Millisecond)
+	var refusal *wire.Error
+	require.ErrorAs(t, wiped.listUsersAnonymously(), &refusal)
+	require.Equal(t, wire.CodeOverloaded, refusal.Code)
+}
+
+// startEmpty starts a stopped node without its data.
+func (n *testNode) startEmpty(tune func(*MemberOptions)) {
+	require.NoError(n.t, os.RemoveAll(n.dir))
+	o := n.options(n.listen())
+	tune(&o)
+	var err error
+	n.Member, err = StartMember(o)
+	require.NoError(n.t, err)
+}
+
+func (n *testNode) listUsersAnonymously() error {
+	conn := dial(n.t, n.addr)
+	defer conn.Close()
+	_, err := wire.Exchange(conn, wire.UsersRequest{}.AppendTo(nil), wire.TypeUsersResponse)
+	return err
 }

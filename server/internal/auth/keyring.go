@@ -166,6 +166,11 @@ func (k *Keyring) CheckStrong() error {
 	return nil
 }
 
+// anyStrong reports whether one of the secrets is long enough that a cluster with users may accept it.
+func (k *Keyring) anyStrong() bool {
+	return slices.ContainsFunc(k.Secrets(), func(secret string) bool { return len(secret) >= minSecret })
+}
+
 // NodeToken returns the value of the header Authorization with which one node gets the status of another one, or
 // "" without a strong secret. It allows nothing else, because it can be overheard if there is no TLS.
 func (k *Keyring) NodeToken() string {

@@ -48,13 +48,13 @@ type Store struct {
 	node      *replication.Node
 	follower  *statelog.Follower
 	passwords *passwordCache
-	// startedJoining says that the node had yet to copy the cluster's log when it started. Its role does not show when it has
-	// the users, because a node can become a voter before the entries that it has copied are readable.
-	startedJoining bool
 
 	loginRequired atomic.Bool   // is never reset
 	remembered    atomic.Uint64 // the version in LoginRequiredFile
 	loaded        atomic.Pointer[Table]
+	// needsBarrier is set from the start of a joining node until its first successful barrier. The node's role does not show when
+	// it has the users, because it can become a voter before the entries that it has copied are readable.
+	needsBarrier atomic.Bool
 
 	loading sync.Mutex
 	encoded []byte // the last record that the follower has applied, until it is parsed; loading guards it
@@ -63,7 +63,7 @@ type Store struct {
 // NewStore returns the store of a node with its data directory. It must be called before the node accepts connections from other nodes.
 func NewStore(node *replication.Node, dir string, keys *Keyring, logger *slog.Logger) *Store {
 	s := &Store{keys: keys, dir: dir, logger: logger, node: node, passwords: newPasswordCache()}
-	s.startedJoining = s.joining(context.Background())
+	s.needsBarrier.Store(s.joining(context.Background()))
 	s.follower = statelog.NewFollower(node, wire.UsersTopic, func(r *storage.Record) error {
 		s.encoded = append(s.encoded[:0], r.Value...)
 		return nil
@@ -98,9 +98,15 @@ func (s *Store) CheckSecret() error {
 	return nil
 }
 
-// Table returns the newest users in this node's log. If the node has not read them since it began to join, or LoginRequiredFile
+// Table returns the newest users in this node's log. If the node has not caught up since it began to join, or LoginRequiredFile
 // names a newer version, it first waits up to patience for a barrier. The error is a fault.
 func (s *Store) Table(ctx context.Context, patience time.Duration) (*Table, error) {
+	// This comes first, because the node may have loaded an empty table before it got the cluster's secret.
+	if s.needsBarrier.Load() && s.mayHaveUsers() {
+		if err := s.catchUp(ctx, patience); err != nil {
+			return nil, err
+		}
+	}
 	version, err := s.version()
 	if err != nil {
 		return nil, err
@@ -109,7 +115,7 @@ func (s *Store) Table(ctx context.Context, patience time.Duration) (*Table, erro
 	if loaded != nil && loaded.version == version {
 		return loaded, nil
 	}
-	mayMissUsers := loaded == nil && s.mayHaveUsers() && (s.startedJoining || s.joining(ctx))
+	mayMissUsers := loaded == nil && s.mayHaveUsers() && s.joining(ctx)
 	if mayMissUsers || version < s.remembered.Load() {
 		if err := s.catchUp(ctx, patience); err != nil {
 			return nil, err
@@ -125,6 +131,7 @@ func (s *Store) catchUp(ctx context.Context, patience time.Duration) error {
 	if _, err := s.node.Barrier(ctx); err != nil {
 		return errUsersUnknown
 	}
+	s.needsBarrier.Store(false)
 	return nil
 }
 
@@ -144,7 +151,7 @@ func (s *Store) version() (uint64, error) {
 }
 
 // mayHaveUsers reports whether the cluster may have users that this node has not seen.
-func (s *Store) mayHaveUsers() bool { return s.loginRequired.Load() || s.keys.CheckStrong() == nil }
+func (s *Store) mayHaveUsers() bool { return s.loginRequired.Load() || s.keys.anyStrong() }
 
 // joining reports whether the node may be reading the cluster's log from its beginning.
 func (s *Store) joining(ctx context.Context) bool {
