@@ -2,6 +2,7 @@ package server
 
 import (
 	"encoding/json"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -11,6 +12,10 @@ import (
 
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/auth"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/storage/batch"
 )
 
 // forgedUser returns a forwarded request that adds a user, and claims to be from a key.
@@ -96,4 +101,45 @@ func TestPanicInForwardedRequest(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, string(answer), "panic")
 	require.EqualValues(t, 1, led.current.reached("panic"))
+}
+
+// A follower may lag far behind, so the leader checks the permissions for a forwarded request again. Here, the callers keep the
+// permissions that they had at their creation, as if the follower had not received the later changes.
+func TestLeaderChecksPermissionsOfForwardedRequests(t *testing.T) {
+	t.Parallel()
+	ctx, secret := t.Context(), writeFile(t, filepath.Join(t.TempDir(), "secret"), testSecret)
+	c := startCluster(t, 3, func(o *MemberOptions) { o.SecretFile = secret })
+	led := c.leader()
+	follower := c.followers(led)[0].current
+	caller := func(id auth.Identity) (caller broker.Caller) {
+		meter := follower.broker.Limits.NewMeter(id.Name)
+		t.Cleanup(meter.Close)
+		c.eventually("permissions on the follower", func() error {
+			caller = follower.broker.As(&id, meter)
+			return caller.CheckTopic(wire.RightDelete, "orders")
+		})
+		return caller
+	}
+	admin, grant := connect(t, led.addr, withKey(t, led.dir, nil)), wire.Grant{Right: wire.RightAdmin, Pattern: "orders"}
+	require.NoError(t, admin.CreateTopics(ctx, 1, "orders"))
+	orders, _ := led.current.node.Catalog().Lookup("orders")
+	callers := map[string]broker.Caller{"anonymous": caller(auth.Identity{})}
+	require.NoError(t, admin.AddUser(ctx, "root", passwordOf("root")))
+	c.whole(led.Status().EndOffset)
+	for _, user := range []string{"deleted", "revoked"} {
+		require.NoError(t, admin.AddUser(ctx, user, passwordOf(user)))
+		require.NoError(t, admin.Grant(ctx, user, grant))
+		callers[user] = caller(auth.Identity{Name: user, Exists: true, Certified: true})
+	}
+	require.NoError(t, admin.DeleteUser(ctx, "deleted"))
+	require.NoError(t, admin.Revoke(ctx, "revoked", grant))
+
+	body := batch.Append(nil, []batch.Record{{Value: []byte("v")}}, 1)
+	for name, want := range map[string]error{"anonymous": fault.Unauthenticated, "deleted": fault.Unauthenticated, "revoked": fault.TopicForbidden} {
+		stale := callers[name]
+		err := stale.AppendAndWait([]broker.Batch{{To: broker.Numbered(orders.Partitions[0]), Body: body, Checksum: batch.Checksum(body)}})
+		require.ErrorIs(t, err, want, "append of the %s user", name)
+		err = stale.ChangeTopics([]broker.Change{{Op: wire.DeleteTopic, Name: "orders"}}, false)
+		require.ErrorIs(t, err, want, "deletion by the %s user", name)
+	}
 }

@@ -48,7 +48,8 @@ type userChanges struct {
 	Origin  Origin
 }
 
-var changeUsers = onLeader("change users", func(b *Broker, request userChanges) (done struct{}, err error) {
+// changeUsers leaves the permissions to [auth.Store.Change], which checks them in the table that it changes.
+var changeUsers = onLeader("change users", nil, func(b *Broker, request userChanges) (done struct{}, err error) {
 	// The leader checks this, because any host can pose as a node without a secret.
 	if err := b.Keys.CheckStrong(); err != nil && !b.Cluster.Alone() {
 		return done, err

@@ -328,7 +328,7 @@ func (c *Caller) AppendRun(r *Run, a *Append) {
 }
 
 // newProducerID creates a producer id. The id follows from the index of a new control entry.
-var newProducerID = onLeader("producer id", func(b *Broker, _ struct{}) (int64, error) {
+var newProducerID = onLeader("producer id", nil, func(b *Broker, _ struct{}) (int64, error) {
 	a := core.NewProducerID()
 	if err := b.Node.Append(b.Limits.Aborted, a); err != nil {
 		return 0, err

@@ -16,10 +16,8 @@ import (
 //
 // It waits for an election like [Caller.AwaitLeader]. It never repeats an attempt that may have succeeded.
 func (c *Caller) AppendAndWait(batches []Batch) error {
-	for i := range batches {
-		if _, err := c.Resolve(wire.RightWrite, &batches[i].To); err != nil {
-			return err
-		}
+	if err := c.resolveBatches(batches); err != nil {
+		return err
 	}
 	var outcome appendOutcome
 	err := c.AwaitLeader(func() (err error) {
@@ -48,6 +46,16 @@ func (c *Caller) AppendAndWait(batches []Batch) error {
 	return nil
 }
 
+// resolveBatches finds the partition of each batch, and checks that the caller may write to it.
+func (c *Caller) resolveBatches(batches forwardedBatches) error {
+	for i := range batches {
+		if _, err := c.Resolve(wire.RightWrite, &batches[i].To); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // AppendRecord appends a record without a timestamp, and returns its offset. It needs the right write, and this node must lead. The
 // records of concurrent calls share a batch, which is faster than a batch for each.
 func (c *Caller) AppendRecord(p PartitionRef, rec batch.Record) (offset uint64, err error) {
@@ -72,7 +80,7 @@ type appendOutcome struct {
 	NotAtEnd bool
 }
 
-var appendOnLeader = onLeader("append", func(b *Broker, batches forwardedBatches) (appendOutcome, error) {
+var appendOnLeader = onLeader("append", (*Caller).resolveBatches, func(b *Broker, batches forwardedBatches) (appendOutcome, error) {
 	system := b.System()
 	defer system.Meter.Close()
 	return system.appendHere(batches)

@@ -96,7 +96,7 @@ type Quorum struct {
 	Committed, End uint64
 }
 
-var describeQuorum = onLeader("describe quorum", func(b *Broker, _ struct{}) (Quorum, error) {
+var describeQuorum = onLeader("describe quorum", nil, func(b *Broker, _ struct{}) (Quorum, error) {
 	var st wire.Status
 	committed := b.Log.EndOffset()
 	b.Cluster.Describe(&st, b.Sync)

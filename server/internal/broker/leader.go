@@ -19,6 +19,9 @@ import (
 type forwardedRequest struct {
 	Operation string          `json:"operation"`
 	Argument  json.RawMessage `json:"argument,omitempty"`
+	// By is the client, who may be anonymous. It is nil for the server itself, and for a key, which only the node that has it can check.
+	By    *auth.Identity `json:"by,omitempty"`
+	Owner string         `json:"owner,omitempty"` // see [limit.Meter.Owner]
 }
 
 type forwardedAnswer struct {
@@ -29,16 +32,26 @@ type forwardedAnswer struct {
 // maxAnswer is the length, in bytes, of the longest answer that surely fits into a frame.
 const maxAnswer = wire.MaxFrame - 1<<10
 
-// operation runs on the leader. It gets an encoded argument.
-type operation func(b *Broker, argument []byte) (result any, err error)
+// operation runs on the leader. It gets an encoded argument, and a caller with the permissions that the leader knows.
+type operation func(c *Caller, argument []byte) (result any, err error)
 
 // operations has all functions that onLeader has wrapped. It does not change after the start of the program.
 var operations = map[string]operation{}
 
-// onLeader returns a function that calls run on the leader: directly, or by forwarding. The leader trusts the argument, so the
-// function's caller must check rights first. forwarded reports that this node may not have the operation's entries yet.
-func onLeader[A, R any](name string, run func(*Broker, A) (R, error)) func(*Caller, A) (result R, forwarded bool, err error) {
-	operations[name] = newOperation(run)
+// onLeader returns a function that calls run on the leader: directly, or by forwarding. The function's caller must
+// check the permissions first. Because a follower may have outdated users, the leader checks again that the client of a forwarded
+// request is authenticated, and calls authorize unless it is nil. forwarded reports that this node may not have the operation's entries yet.
+func onLeader[A, R any](
+	name string, authorize func(*Caller, A) error, run func(*Broker, A) (R, error),
+) func(*Caller, A) (result R, forwarded bool, err error) {
+	operations[name] = newOperation(func(c *Caller, argument A) (result R, err error) {
+		if authorize != nil {
+			if err := authorize(c, argument); err != nil {
+				return result, err
+			}
+		}
+		return run(c.broker, argument)
+	})
 	return func(c *Caller, argument A) (result R, forwarded bool, err error) {
 		if forwarded, err = c.forward(name, argument, &result); !forwarded && err == nil {
 			result, err = run(c.broker, argument)
@@ -47,8 +60,8 @@ func onLeader[A, R any](name string, run func(*Broker, A) (R, error)) func(*Call
 	}
 }
 
-func newOperation[A, R any](run func(*Broker, A) (R, error)) operation {
-	return func(b *Broker, encoded []byte) (_ any, err error) {
+func newOperation[A, R any](run func(*Caller, A) (R, error)) operation {
+	return func(c *Caller, encoded []byte) (_ any, err error) {
 		var argument A
 		if binary, ok := any(&argument).(encoding.BinaryUnmarshaler); ok {
 			err = binary.UnmarshalBinary(encoded)
@@ -58,37 +71,30 @@ func newOperation[A, R any](run func(*Broker, A) (R, error)) operation {
 		if err != nil {
 			return nil, err
 		}
-		return run(b, argument)
+		return run(c, argument)
 	}
 }
 
 // delegation is the argument of an operation of [Delegate].
 type delegation[A any] struct {
 	Argument A
-	By       auth.Identity
 	Origin   Origin
-	Owner    string // see [limit.Meter.Owner]
 }
 
 // Delegate returns a function that calls run on the leader. run gets a caller with the client's identity, and must check the rights.
 // The argument and the result pass between the nodes as JSON. The function waits for an election like [Caller.AwaitLeader].
 // Each node must call Delegate before it accepts connections.
 func Delegate[A, R any](b *Broker, name string, run func(*Caller, A) (R, error)) func(*Caller, A) (R, error) {
-	b.delegated[name] = newOperation(func(b *Broker, d delegation[A]) (R, error) {
-		c := Caller{Rights: auth.All, Meter: b.Limits.NewMeter(d.Owner), broker: b, origin: &d.Origin}
-		defer c.Meter.Close()
-		if d.By.IsUser() || d.By.Name == "" { // a key is valid only on the node that has checked it
-			c.id = &d.By
-			c.refresh()
-		}
-		return run(&c, d.Argument)
+	b.delegated[name] = newOperation(func(c *Caller, d delegation[A]) (R, error) {
+		c.origin = &d.Origin
+		return run(c, d.Argument)
 	})
 	return func(c *Caller, argument A) (result R, err error) {
 		if c.Err != nil {
 			return result, c.Err
 		}
 		err = c.AwaitLeader(func() error {
-			forwarded, err := c.forward(name, delegation[A]{argument, c.id.Author(), c.Origin(), c.Meter.Owner()}, &result)
+			forwarded, err := c.forward(name, delegation[A]{argument, c.Origin()}, &result)
 			if !forwarded && err == nil {
 				result, err = run(c, argument)
 			}
@@ -103,7 +109,7 @@ func (c *Caller) forward(name string, argument, result any) (forwarded bool, err
 	if notLeader := c.CheckLeader(); notLeader == nil || fault.Of(notLeader).Leader == "" {
 		return false, notLeader
 	}
-	request, err := encodeRequest(name, argument)
+	request, err := c.encodeRequest(name, argument)
 	if err != nil {
 		return false, err
 	}
@@ -129,16 +135,23 @@ func (c *Caller) forward(name string, argument, result any) (forwarded bool, err
 	return true, decode(answer.Result, result)
 }
 
-func encodeRequest(name string, argument any) (request []byte, err error) {
-	if binary, ok := argument.(encoding.BinaryAppender); ok {
-		request, _ = json.Marshal(forwardedRequest{Operation: name}) // it has only a string
-		return binary.AppendBinary(append(request, '\n'))
+func (c *Caller) encodeRequest(name string, argument any) (encoded []byte, err error) {
+	request := forwardedRequest{Operation: name, Owner: c.Meter.Owner()}
+	if c.id != nil && (c.id.IsUser() || c.id.Name == "") {
+		request.By = new(c.id.Author())
 	}
-	encoded, err := json.Marshal(argument)
+	if binary, ok := argument.(encoding.BinaryAppender); ok {
+		encoded, err = json.Marshal(request)
+		if err != nil {
+			return nil, err
+		}
+		return binary.AppendBinary(append(encoded, '\n'))
+	}
+	request.Argument, err = json.Marshal(argument)
 	if err != nil {
 		return nil, err
 	}
-	return json.Marshal(forwardedRequest{name, encoded})
+	return json.Marshal(request)
 }
 
 // Answer answers a request that another node has forwarded.
@@ -183,7 +196,13 @@ func (b *Broker) runForwarded(encoded []byte) (result any, err error) {
 	if err := b.Cluster.CheckLeader(); err != nil {
 		return nil, err
 	}
-	return run(b, argument)
+	c := Caller{Rights: auth.All, Meter: b.Limits.NewMeter(request.Owner), broker: b, id: request.By}
+	defer c.Meter.Close()
+	c.refresh()
+	if c.Err != nil {
+		return nil, c.Err
+	}
+	return run(&c, argument)
 }
 
 // decode refuses fields that this program does not know, because it would do something else than the other node has asked for.

@@ -315,8 +315,25 @@ type topicChanges struct {
 	Origin                Origin
 }
 
+// authorizeChanges checks the permissions for changes that a follower has forwarded.
+func authorizeChanges(c *Caller, request topicChanges) error {
+	for _, ch := range request.Changes {
+		op := wire.TopicOp(ch.Op)
+		if ch.Op == catalog.Replace {
+			op = wire.AlterTopic
+		}
+		if op == wire.CreateTopic && ch.Name == wire.OffsetsTopic {
+			continue // the server's own change: see CreateOffsetsTopic
+		}
+		if err := c.CheckTopicChange(&Change{Op: op, Name: ch.Name, Import: ch.Import}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // changeTopics returns nil or a fault for each change.
-var changeTopics = onLeader("change topics", func(b *Broker, request topicChanges) (refused []*fault.Error, err error) {
+var changeTopics = onLeader("change topics", authorizeChanges, func(b *Broker, request topicChanges) (refused []*fault.Error, err error) {
 	grows := slices.ContainsFunc(request.Changes, func(ch catalog.Change) bool { return ch.Partitions > 0 })
 	if !request.Administrator || request.DryRun && grows { // the node itself refuses new partitions
 		if err := b.checkRoom(); err != nil {
