@@ -25,7 +25,7 @@ func TestClosedLockIsFreeDespiteCopyOfDescriptor(t *testing.T) {
 	for _, shared := range []bool{false, true} {
 		lock, err := OS{}.Lock(name, shared)
 		require.NoError(t, err)
-		inherited, err := unix.Dup(int(lock.(interface{ Fd() uintptr }).Fd()))
+		inherited, err := unix.Dup(int(lock.(lockedFile).Fd()))
 		require.NoError(t, err)
 		require.NoError(t, lock.Close())
 

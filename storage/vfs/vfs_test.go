@@ -317,7 +317,7 @@ func TestStandardDescriptors(t *testing.T) {
 	require.NoError(t, err)
 	lock, err := OS{}.Lock(name+".lock", false)
 	require.NoError(t, err)
-	require.Greater(t, lock.(*os.File).Fd(), uintptr(2))
+	require.Greater(t, lock.(lockedFile).Fd(), uintptr(2))
 	require.NoError(t, lock.Close())
 	require.NoError(t, f.Close())
 	require.Equal(t, "x", content(t, OS{}, name))
