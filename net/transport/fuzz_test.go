@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"bytes"
 	"context"
 	"io"
 	"net"
@@ -55,7 +56,13 @@ func FuzzHandshake(f *testing.F) {
 		}
 		o.Receive = func(from uint16, fr wire.Frame) error {
 			require.False(t, secret)
-			require.EqualValues(t, 1, from)
+			// Without a secret, a node may claim any number, because a new node is not among the peers yet.
+			first, err := wire.NewDecoder(bytes.NewReader(send), wire.MaxPeerFrame).Read()
+			require.NoError(t, err)
+			claimed, err := wire.Parse[wire.PeerHello](first.Payload)
+			require.NoError(t, err)
+			require.Equal(t, claimed.From, from)
+			require.NotContains(t, []uint16{0, o.Self}, from)
 			require.True(t, fr.Type.IsPeer())
 			return nil
 		}
