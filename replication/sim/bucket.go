@@ -199,7 +199,8 @@ func (b *bucketService) checkContents() *repository.Contents {
 		return c
 	}
 	// Before the first confirmation, each leader may begin at its own end. After the last one, a base may be ahead of the pieces.
-	first := max(b.firstConfirmed, ranges[0].Bases[0].End.Index)
+	// Before the window, a delayed manifest can bring back an old base after the pieces that followed it were deleted.
+	first := max(b.firstConfirmed, ranges[0].Bases[0].End.Index, b.window)
 	if first < b.confirmed && !covers(ranges, first, b.confirmed) {
 		if !b.expired {
 			b.violated("the bucket has a gap between the entries %d and %d, although no hold has expired", first, b.confirmed)
