@@ -72,3 +72,14 @@ func (c *Client) RaiseLevel(ctx context.Context, level uint8) error {
 	_, err := doChange(ctx, c.lead, r, wire.Parse[wire.RaiseLevelResponse])
 	return err
 }
+
+// ClaimBucket tells the leader that its bucket belongs to this cluster, although the bucket is empty, or a copy of a data directory has
+// claimed it too: see docs/guides/bucket-mistakes.md. acceptLoss permits a bucket that does not have all tiered records. Only
+// administrators may call ClaimBucket. It is safe to repeat.
+//
+// All errors are [*OpError]s. If the leader refuses, the cause is a *wire.Error of code [wire.CodeChangeRefused].
+func (c *Client) ClaimBucket(ctx context.Context, acceptLoss bool) error {
+	r := newRequest(subject{op: OpClaimBucket}, wire.ClaimBucketRequest{AcceptLoss: acceptLoss}, wire.TypeClaimBucketResponse)
+	_, err := doChange(ctx, c.lead, r, wire.Parse[wire.ClaimBucketResponse])
+	return err
+}

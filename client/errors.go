@@ -74,6 +74,8 @@ const (
 	OpAddNode Op = "add node"
 	// OpRaiseLevel raises the format level.
 	OpRaiseLevel Op = "raise format level"
+	// OpClaimBucket ends the leader's refusal of its bucket.
+	OpClaimBucket Op = "claim bucket"
 	// OpTopics looks up topics.
 	OpTopics Op = "get topics"
 	// OpCreateTopics creates topics.
@@ -169,7 +171,7 @@ func preposition(op Op) string {
 	switch op {
 	case OpDial, OpAppend:
 		return " to "
-	case OpTransfer, OpRemove, OpAddNode, OpRaiseLevel, OpCreateTopics, OpDeleteTopics, OpSetPartitions, OpAlterTopics, OpTrim, OpChangeUser:
+	case OpTransfer, OpRemove, OpAddNode, OpRaiseLevel, OpClaimBucket, OpCreateTopics, OpDeleteTopics, OpSetPartitions, OpAlterTopics, OpTrim, OpChangeUser:
 		return " via "
 	}
 	return " from "

@@ -2,9 +2,13 @@ package replication
 
 import (
 	"context"
-	"math/rand/v2"
+	"crypto/rand"
+	"encoding/binary"
+	"errors"
+	"fmt"
 	"time"
 
+	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/internal/upload"
 	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/storage/bucket"
@@ -30,9 +34,13 @@ type BackupStatus = upload.Status
 
 // Defaults of [Backup].
 const (
-	DefaultBackupInterval = upload.DefaultInterval
-	DefaultBackupKeep     = upload.DefaultKeep
+	DefaultBackupInterval      = upload.DefaultInterval
+	DefaultBackupKeep          = upload.DefaultKeep
+	DefaultBackupScrubInterval = upload.DefaultScrubInterval
 )
+
+// ErrClaimRefused is wrapped by the errors of [Node.ClaimBucket], unless the request must be repeated at the leader.
+var ErrClaimRefused = errors.New("the bucket was not claimed")
 
 // startBackup starts the goroutines of the uploader, which end with ctx. It must be called before the core runs.
 func (n *Node) startBackup(ctx context.Context) {
@@ -41,23 +49,25 @@ func (n *Node) startBackup(ctx context.Context) {
 	}
 	start := time.Now()
 	n.uploader = upload.New(upload.Options{
-		Config: n.opts.Backup, Log: n.log, Unsynced: n.opts.Core.Unsynced, Node: n, Parallel: parallelUploads, Logger: n.opts.Logger,
+		Config: n.opts.Backup, Log: n.log, Unsynced: n.opts.Core.Unsynced, Node: uploadNode{n}, Parallel: parallelUploads, Logger: n.opts.Logger,
 		PieceBytes: int(min(max(n.opts.Core.SegmentBytes, minPieceBytes), upload.MaxPieceBytes)), // a small disk cannot hold back more
 		Now:        func() time.Duration { return time.Since(start) },
 		Tier: upload.TierOptions{
-			Leaving: n.cleaner.Leaving, MinWait: n.opts.MinBound, FirstSerial: rand.Uint32(), Pace: n.newUploadPace(),
+			Leaving: n.cleaner.Leaving, MinWait: n.opts.MinBound, Pace: n.newUploadPace(),
 			DiskBytes: func() int64 { _, size := n.opts.Free(); return size },
 		},
-		Pace: n.newUploadPace(),
+		Pace: n.newUploadPace(), Random: random,
 	})
+	n.claimsChanged = make(chan struct{}, 1)
 	n.shipping = make(chan struct{}, 1)
 	n.cache = partition.NewCache(partition.CacheOptions{
 		Bucket: repository.Either(append([]bucket.Bucket{n.opts.Backup.Bucket}, n.opts.Backup.Former...)...),
 		Bytes:  n.opts.MemoryBytes / 2, Logger: n.opts.Logger,
 	})
-	n.repeat(ctx, n.uploader.Period(), func() { n.ship(ctx, false) })
-	n.repeat(ctx, n.uploader.Period(), func() { n.uploader.Maintain(ctx) })
-	n.repeat(ctx, min(tierInterval, n.opts.CleanInterval), func() {
+	n.repeat(ctx, n.uploader.Period(), nil, func() { n.ship(ctx, false) })
+	n.repeat(ctx, n.uploader.Period(), nil, func() { n.uploader.Maintain(ctx) })
+	n.repeat(ctx, n.uploader.Period(), nil, func() { n.uploader.Scrub(ctx) })
+	n.repeat(ctx, min(tierInterval, n.opts.CleanInterval), n.claimsChanged, func() {
 		for n.uploader.Tier(ctx) && ctx.Err() == nil {
 		}
 	})
@@ -65,6 +75,13 @@ func (n *Node) startBackup(ctx context.Context) {
 		<-ctx.Done()
 		n.cache.Close()
 	})
+}
+
+// random returns a random number from the kernel.
+func random() uint64 {
+	var b [8]byte
+	_, _ = rand.Read(b[:]) // never fails
+	return binary.LittleEndian.Uint64(b[:])
 }
 
 // newUploadPace returns a function that paces uploads like a lagging follower.
@@ -77,8 +94,8 @@ func (n *Node) newUploadPace() func(ctx context.Context, bytes int) {
 	}
 }
 
-// repeat starts a goroutine that calls work once in each period, until ctx ends.
-func (n *Node) repeat(ctx context.Context, period time.Duration, work func()) {
+// repeat starts a goroutine that calls work once in each period, and for each token in wake, until ctx ends. wake may be nil.
+func (n *Node) repeat(ctx context.Context, period time.Duration, wake <-chan struct{}, work func()) {
 	n.tasks.Go(func() {
 		ticks := time.NewTicker(period)
 		defer ticks.Stop()
@@ -86,6 +103,7 @@ func (n *Node) repeat(ctx context.Context, period time.Duration, work func()) {
 			work()
 			select {
 			case <-ticks.C:
+			case <-wake:
 			case <-ctx.Done():
 			}
 		}
@@ -106,6 +124,51 @@ func (n *Node) ship(ctx context.Context, flush bool) {
 func (n *Node) FlushBackup(ctx context.Context) {
 	if n.uploader != nil && ctx.Err() == nil {
 		n.ship(ctx, true)
+	}
+}
+
+// ClaimBucket is an operator's decision that the leader's bucket belongs to this cluster. It ends the refusal of a bucket that is empty, or that
+// a copy of a data directory has contested: see docs/internals/claims.md. Unless acceptLoss is set, it refuses a bucket without the tiered
+// objects. It is safe to repeat. The error wraps core.ErrNotLeader or [ErrClaimRefused].
+func (n *Node) ClaimBucket(ctx context.Context, acceptLoss bool) error {
+	if n.Term() == 0 {
+		return core.ErrNotLeader
+	}
+	if n.uploader == nil {
+		return fmt.Errorf("%w: the leader was started without --bucket", ErrClaimRefused)
+	}
+	select {
+	case n.shipping <- struct{}{}:
+		defer func() { <-n.shipping }()
+	case <-ctx.Done():
+		return fmt.Errorf("%w: an earlier request to the bucket is still running: %w", ErrClaimRefused, ctx.Err())
+	}
+	err := n.uploader.Claim(ctx, acceptLoss)
+	if err == nil || errors.Is(err, core.ErrNotLeader) {
+		return err
+	}
+	return fmt.Errorf("%w: %w", ErrClaimRefused, err)
+}
+
+// uploadNode adds the methods to a Node that only its uploader may call.
+type uploadNode struct{ *Node }
+
+// SawClaim implements upload.Node.
+func (n uploadNode) SawClaim(ctx context.Context, serial uint64) {
+	_ = n.submit(ctx, func(c *core.Core) { c.SawClaim(serial) }) // it fails only when the node stops
+}
+
+// MajoritySawClaim implements upload.Node.
+func (n uploadNode) MajoritySawClaim(ctx context.Context, serial uint64) bool {
+	seen, _ := call(ctx, n.Node, func(c *core.Core) (bool, error) { return c.MajoritySawClaim(serial), nil })
+	return seen
+}
+
+// wakeTiering makes the uploader look at the claims now. It does nothing without a bucket.
+func (n *Node) wakeTiering() {
+	select {
+	case n.claimsChanged <- struct{}{}:
+	default:
 	}
 }
 

@@ -110,6 +110,8 @@ type Node struct {
 	cache    *partition.Cache // nil without a bucket
 	shipping chan struct{}    // has a token during a call of uploader.Ship
 
+	claimsChanged chan struct{} // has a token when uploader.Tier should run at once; nil without a bucket
+
 	stop  chan struct{} // closed by Stop
 	once  sync.Once     // for stop
 	ended chan struct{} // closed when all goroutines have returned
@@ -408,6 +410,9 @@ func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 	}
 	n.writer.submit(out.Writes)
 	n.startRepairs(&out)
+	if out.ClaimsChanged {
+		n.wakeTiering()
+	}
 	n.countCompleted(out.Appends)
 	n.updateDamage(c)
 	status := c.BasicStatus()

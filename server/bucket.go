@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/repository"
 	"github.com/zue-log/zue/storage/vfs"
 )
@@ -22,6 +24,8 @@ const (
 	BucketFile = "bucket-checked"
 )
 
+var errEmptyBucket = errors.New("it is empty, although this node has used a bucket before: check --bucket, and that it is mounted")
+
 // checkBucket checks that the member can use its bucket. Once a bucket has passed, its later failures do not prevent a start, because
 // appends never wait for the bucket.
 func (m *Member) checkBucket() error {
@@ -30,13 +34,16 @@ func (m *Member) checkBucket() error {
 	if b == nil {
 		return nil
 	}
+	if err := checkApart(o.Dir, b); err != nil {
+		return err
+	}
 	held, unreadable := inspectDir(o.Dir) // opening the log reports the error
 	founds := unreadable == nil && len(o.Conf.Nodes) == 1 && !o.Join
 	ctx, cancel := context.WithTimeout(context.Background(), bucketCheckTimeout)
 	defer cancel()
 	checked := make(chan error, 1)
 	go func() { // ctx cannot interrupt a call to a stuck file system
-		err := repository.CheckAccess(ctx, b)
+		err := m.checkAccess(ctx)
 		if err == nil && (held.member.Cluster != 0 || founds) { // other nodes learn their cluster later
 			err = repository.CheckOwner(ctx, b, repository.Cluster(held.member.Cluster))
 		}
@@ -57,7 +64,7 @@ func (m *Member) checkBucket() error {
 	if errors.Is(err, repository.ErrForeign) {
 		return fmt.Errorf("cannot use the bucket %s: %w; if it has tiered records of a restored log, name it in --former-bucket", b, err)
 	}
-	if !m.bucketHasPassed() {
+	if !m.bucketHasPassed() && !errors.Is(err, errEmptyBucket) {
 		return fmt.Errorf("cannot use the bucket %s: %w", b, err)
 	}
 	m.logger.Warn("cannot use the bucket; the server starts, and uploads when it can", "bucket", b.String(), "err", err)
@@ -65,12 +72,52 @@ func (m *Member) checkBucket() error {
 	return nil
 }
 
-// recheckBucket repeats a failed check until it passes, or the server stops. Only this check shows whether a follower can use the bucket.
+// checkAccess writes, reads and deletes an object. It leaves an unexpectedly empty bucket untouched, because that may be the mount point of a
+// share. Only the leader knows whether the cluster may use such a bucket.
+func (m *Member) checkAccess(ctx context.Context) error {
+	o := &m.opts.Backup
+	_, err := os.Stat(filepath.Join(m.opts.Dir, BucketFile))
+	usedBefore := err == nil
+	moves := len(o.Former) > 0 && !m.bucketHasPassed()
+	if usedBefore && !moves {
+		acquired, err := repository.IsAcquired(ctx, o.Bucket)
+		if !acquired {
+			return cmp.Or(err, errEmptyBucket)
+		}
+	}
+	return repository.CheckAccess(ctx, o.Bucket)
+}
+
+// checkApart returns an error if a bucket is inside the data directory. The usual repair of a node, which empties that directory, would delete it.
+func checkApart(dataDir string, b bucket.Bucket) error {
+	dir, isDir := b.(bucket.Dir)
+	if !isDir {
+		return nil
+	}
+	relative, err := filepath.Rel(resolvePath(dataDir), resolvePath(dir.Path))
+	if err == nil && filepath.IsLocal(relative) {
+		return fmt.Errorf("cannot use the bucket %s: it is inside the data directory %s, so both would be lost together; choose another disk", b, dataDir)
+	}
+	return nil
+}
+
+// resolvePath returns an absolute path without symbolic links. The last parts of the path need not exist.
+func resolvePath(path string) string {
+	path, _ = filepath.Abs(path) // without a working directory, opening the log fails
+	resolved, err := filepath.EvalSymlinks(path)
+	if parent := filepath.Dir(path); err != nil && parent != path {
+		return filepath.Join(resolvePath(parent), filepath.Base(path))
+	}
+	return resolved
+}
+
+// recheckBucket repeats a failed check until it passes, or the server stops. Only this check shows whether a follower can write to the bucket.
 func (in *instance) recheckBucket() {
 	m, stopping := in.member, in.broker.Limits.Stopping
 	for m.bucketProblem.Load() != nil && limit.Sleep(stopping, m.opts.Backup.Interval) == nil {
-		if repository.CheckAccess(stopping, m.opts.Backup.Bucket) == nil {
+		if m.checkAccess(stopping) == nil {
 			m.bucketProblem.Store(nil)
+			m.noteBucket()
 		}
 	}
 }
@@ -82,7 +129,7 @@ func (m *Member) bucketHasPassed() bool {
 
 // noteBucket records that the bucket has passed the check. The log must be open, because its lock protects the directory.
 func (m *Member) noteBucket() {
-	if m.opts.Backup.Bucket == nil || m.bucketHasPassed() {
+	if m.opts.Backup.Bucket == nil || m.bucketProblem.Load() != nil || m.bucketHasPassed() {
 		return
 	}
 	f, err := os.Create(filepath.Join(m.opts.Dir, BucketFile))
@@ -109,16 +156,21 @@ func (in *instance) describeBucket(st *wire.Status) {
 	if problem := in.member.bucketProblem.Load(); problem != nil && !up.Leading {
 		st.Warnings = append(st.Warnings, "this node has not been able to use the bucket since its start, so it could not upload as the leader: "+*problem)
 	}
+	if up.FollowerErr != nil {
+		st.Warnings = append(st.Warnings, fmt.Sprintf("cannot use the bucket %s: %v", o.Bucket, up.FollowerErr))
+	}
 	st.Erasure.BackupHolds = st.Erasure.BackupHolds || up.HoldsRemoved
 	st.Bucket = &wire.BucketStatus{
 		Location: o.Bucket.String(), IntervalSeconds: o.Interval.Seconds(), KeepSeconds: o.Keep.Seconds(), SentBytes: up.Sent, Failures: up.Failures,
 		Uploading: up.Leading, LagSeconds: up.Lag.Seconds(), EndOffset: up.Confirmed.Offset, NeedsBase: up.NeedsBase, HoldsCleaning: up.HoldsCleaning,
 		Refused: up.Refused, StoredBytes: up.Stored, Problem: textOf(up.Err), Damage: textOf(up.Damage),
+		ScrubbedBytes: up.Scrubbed, Differs: up.BucketsDiffer(),
 	}
 	down := in.node.Downloads()
 	st.Bucket.Tier = wire.TierStatus{
 		ReadBytes: down.Bytes, ReadFailures: down.Failures, ReadProblem: textOf(down.Err), BacklogBytes: up.Tier.Backlog, LagSeconds: up.Tier.Lag.Seconds(),
 		Problem: textOf(up.Tier.Err), Copying: up.Tier.Copying, Missing: up.Tier.Missing, Damage: textOf(up.Tier.Damage),
+		KeptObjects: topics.ObjectCount(), MaxObjects: catalog.MaxObjects,
 	}
 	st.Bucket.Tier.EndOffset, _ = topics.TieredEnd()
 	for _, objects := range tiered {

@@ -20,7 +20,8 @@ func (a *app) clusterCommand() *cobra.Command {
 		Example: `  zue-client cluster can-stop 2
   zue-client cluster transfer 1`,
 	})
-	cmd.AddCommand(a.addCommand(), a.replaceCommand(), a.removeCommand(), a.transferCommand(), a.raiseLevelCommand(), a.canStopCommand(), a.verifyCommand())
+	cmd.AddCommand(a.addCommand(), a.replaceCommand(), a.removeCommand(), a.transferCommand(), a.raiseLevelCommand(), a.canStopCommand(), a.verifyCommand(),
+		a.claimBucketCommand())
 	return cmd
 }
 
@@ -103,6 +104,29 @@ run and know the level: see "zue-client status". Afterwards, programs that do no
 			})
 		}),
 	}
+}
+
+func (a *app) claimBucketCommand() *cobra.Command {
+	var acceptLoss bool
+	cmd := &cobra.Command{
+		Use:   "claim-bucket",
+		Short: "Use a bucket again that the leader has refused",
+		Long: `claim-bucket tells the leader that its --bucket belongs to this cluster. Use it after the old bucket was lost, or
+after you have stopped a copy of the cluster that used the same prefix. If a share is not mounted, mount it instead.`,
+		Example: `  zue-client cluster claim-bucket
+  zue-client cluster claim-bucket --accept-loss`,
+		Args: wantArgs(),
+		RunE: a.onServer(func(cmd *cobra.Command, s server, _ []string) error {
+			return a.withClient(cmd.Context(), s, client.Options{}, func(ctx context.Context, c *client.Client) error {
+				if err := c.ClaimBucket(ctx, acceptLoss); err != nil {
+					return err
+				}
+				return a.print("the bucket belongs to this cluster, and uploads continue\n", map[string]bool{"claimed": true})
+			})
+		}),
+	}
+	cmd.Flags().BoolVar(&acceptLoss, "accept-loss", false, "claim the bucket even if it does not have all tiered records")
+	return cmd
 }
 
 func nodeOrNone(node uint16) string {

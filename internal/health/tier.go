@@ -30,6 +30,9 @@ func (c *Cluster) Tier() (found []Problem) {
 	if lag := time.Duration(t.LagSeconds) * time.Second; lag >= longTierLag {
 		add("tiering has lagged for %s, and %s wait on the disks: check the speed of the bucket and the network", units.Duration(lag), units.Size(t.BacklogBytes))
 	}
+	if t.MaxObjects > 0 && t.KeptObjects >= t.MaxObjects/2 {
+		add("the cluster has %d tiered objects, and tiering stops at %d: shorten the retention of tiered topics", t.KeptObjects, t.MaxObjects)
+	}
 	if t.Copying > 0 {
 		add("the former bucket is still needed, with %s left to copy: keep it, and --former-bucket", units.Count(t.Copying, "object"))
 	}

@@ -149,6 +149,10 @@ const (
 	TypeRaiseLevelResponse Type = 0x59
 	// TypeImportRequest marks an [ImportRequest].
 	TypeImportRequest Type = 0x5A
+	// TypeClaimBucketRequest marks a [ClaimBucketRequest].
+	TypeClaimBucketRequest Type = 0x5C
+	// TypeClaimBucketResponse marks a [ClaimBucketResponse].
+	TypeClaimBucketResponse Type = 0x5D
 	// TypeRefusal marks a [Refusal].
 	TypeRefusal Type = 0xFE
 	// TypeError marks an [Error].
@@ -212,6 +216,8 @@ var typeNames = map[Type]string{
 	TypeUsersResponse:          "users_response",
 	TypeRaiseLevelRequest:      "raise_level_request",
 	TypeRaiseLevelResponse:     "raise_level_response",
+	TypeClaimBucketRequest:     "claim_bucket_request",
+	TypeClaimBucketResponse:    "claim_bucket_response",
 	TypeImportRequest:          "import_request",
 	TypeRefusal:                "refusal",
 	TypeError:                  "error",

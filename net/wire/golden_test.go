@@ -111,7 +111,10 @@ var golden = map[string]any{
 	"add_node_request":     AddNodeRequest{Node: 4, Address: "10.0.0.4:9001", Leader: "10.0.0.1:9001"},
 	"raise_level_request":  RaiseLevelRequest{Level: 2},
 	"raise_level_response": RaiseLevelResponse{},
-	"add_node_response":    AddNodeResponse{},
+
+	"claim_bucket_request":  ClaimBucketRequest{AcceptLoss: true},
+	"claim_bucket_response": ClaimBucketResponse{},
+	"add_node_response":     AddNodeResponse{},
 
 	"login_request":       LoginRequest{"n,,n=al,r=xy"},
 	"login_response":      LoginResponse{"v=AAAA"},
@@ -252,6 +255,10 @@ func parse(f Frame) (any, error) {
 		return Parse[RemoveResponse](f.Payload)
 	case TypeImportRequest:
 		return Parse[ImportRequest](f.Payload)
+	case TypeClaimBucketRequest:
+		return Parse[ClaimBucketRequest](f.Payload)
+	case TypeClaimBucketResponse:
+		return Parse[ClaimBucketResponse](f.Payload)
 	case TypeRaiseLevelRequest:
 		return Parse[RaiseLevelRequest](f.Payload)
 	case TypeRaiseLevelResponse:

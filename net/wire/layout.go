@@ -178,6 +178,12 @@ func (c *codec) message(m any) {
 		c.uint8(&m.Level, "level")
 	case *RaiseLevelResponse:
 		c.t = TypeRaiseLevelResponse
+	case *ClaimBucketRequest:
+		c.t = TypeClaimBucketRequest
+		c.log(&m.Log)
+		c.bool(&m.AcceptLoss, "accept loss")
+	case *ClaimBucketResponse:
+		c.t = TypeClaimBucketResponse
 
 	case *TopicChangeRequest:
 		c.t = TypeTopicChangeRequest

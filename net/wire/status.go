@@ -114,9 +114,12 @@ type BucketStatus struct {
 	Location        string  `json:"location"`
 	IntervalSeconds float64 `json:"interval_seconds"`
 	KeepSeconds     float64 `json:"keep_seconds"`
-	// SentBytes and Failures count since the server's start.
-	SentBytes int64  `json:"sent_bytes"`
-	Failures  uint64 `json:"failures"`
+	// SentBytes, ScrubbedBytes and Failures count since the server's start.
+	SentBytes     int64  `json:"sent_bytes"`
+	Failures      uint64 `json:"failures"`
+	ScrubbedBytes int64  `json:"scrubbed_bytes"`
+	// Differs says that this node's bucket does not have the cluster's claim, or on the leader, that no majority of the nodes finds the claim.
+	Differs bool `json:"differs,omitempty"`
 	// Uploading says that this node leads. Otherwise the later fields are zero.
 	Uploading bool `json:"uploading"`
 	// LagSeconds is an upper bound for the age of the oldest acknowledged change that a restore would lack, or 0. It counts at most from this
@@ -130,9 +133,9 @@ type BucketStatus struct {
 	// Problem is the error of the last attempt. Damage describes a missing or damaged object.
 	Problem string `json:"problem,omitempty"`
 	Damage  string `json:"damage,omitempty"`
-	// Refused says that the leader uploads nothing, because the bucket has another cluster, history or version. Problem says which.
+	// Refused says that the leader uploads nothing, because this is the wrong bucket, or it has another cluster, history or version. Problem says which.
 	Refused bool `json:"refused,omitempty"`
-	// OldestBase and NewestBase are Unix times in milliseconds; 0: none is known. StoredBytes is the size of all objects, when they were last listed.
+	// OldestBase and NewestBase are Unix times in milliseconds; 0: none is known. StoredBytes is the size of all objects.
 	OldestBase  int64 `json:"oldest_base,omitempty"`
 	NewestBase  int64 `json:"newest_base,omitempty"`
 	StoredBytes int64 `json:"stored_bytes"`
@@ -145,6 +148,9 @@ type TierStatus struct {
 	// Objects and Bytes count the objects that have records.
 	Objects int   `json:"objects"`
 	Bytes   int64 `json:"bytes"`
+	// KeptObjects also counts the objects that only a restore needs. When it reaches MaxObjects, tiering stops.
+	KeptObjects int `json:"kept_objects"`
+	MaxObjects  int `json:"max_objects"`
 	// EndOffset is the global offset after the last tiered record. Fetches of the whole log begin there.
 	EndOffset uint64 `json:"end_offset"`
 	// ReadBytes and ReadFailures count this node's downloads since its start. ReadProblem is the error of the last one, for five minutes.

@@ -33,6 +33,7 @@ const (
 	controlTransactions = 0x17 // transactions of a checkpoint
 	controlObjects      = 0x18 // records objects in the bucket
 	controlSweep        = 0x19 // stamps and forgets objects
+	controlBucket       = 0x1a // replaces the bucket state
 )
 
 // lastCoreControl is the last type of the control entries that package core defines. The first one is 1.
@@ -40,7 +41,7 @@ const lastCoreControl = 0x04
 
 // IsControl reports whether this package defines the control entry with this body.
 func IsControl(body []byte) bool {
-	return len(body) > 0 && controlID <= body[0] && body[0] <= controlSweep
+	return len(body) > 0 && controlID <= body[0] && body[0] <= controlBucket
 }
 
 // Default is the name of the topic that always exists. Its first partition has number 0.
@@ -120,6 +121,7 @@ type summary struct {
 	term          uint64 // see Term
 	level         Level
 	forgotten     uint64 // see Forgotten
+	bucket        BucketState
 }
 
 // addedBatch is a batch that is not committed yet.
@@ -214,6 +216,7 @@ func (c *Catalog) Add(e *storage.Entry, offset uint64) error {
 	c.grown += int64(len(e.Body))
 	if e.Term > c.added.term {
 		c.added.term = e.Term
+		c.added.bucket.noteTerm(e)
 		c.addControl(e.Index)
 	}
 	var err error
@@ -260,6 +263,8 @@ func (c *Catalog) addControlEntry(e *storage.Entry) error {
 		return c.addObjects(e)
 	case controlSweep:
 		return c.addSweep(e)
+	case controlBucket:
+		return c.addBucketState(e)
 	}
 	if e.Body[0] > lastCoreControl {
 		return fmt.Errorf("control entry of unknown type 0x%02x: %w", e.Body[0], ErrNewerFormat)

@@ -21,6 +21,7 @@ type part struct {
 	ancestors     ancestors // only in part 0, and only if ids were skipped
 	limits        Limits    // only in part 0, like marks; Time is that of the newest mark
 	marks         marks
+	bucket        BucketState // only in part 0
 	topics        []partTopic
 	floors        []floor
 	producers     []producer
@@ -48,6 +49,7 @@ func (p *part) appendHeader(dst []byte) []byte {
 		l := &p.limits
 		dst = field.AppendUvarints(dst, uint64(l.Time-l.Now), l.Clean, l.Tombstones, l.CompactSince, l.Moved, l.Highest, l.MovedSince)
 		dst = p.marks.appendTo(dst)
+		dst = p.bucket.appendTo(dst)
 	}
 	if p.hasAncestors() {
 		dst = p.ancestors.appendTo(dst)
@@ -103,6 +105,7 @@ func parsePart(body []byte) (*part, error) {
 			l.Time = p.marks[len(p.marks)-1].time
 		}
 		l.Now = l.Time - uncertainty
+		p.bucket = readBucketState(&d)
 	}
 	if p.hasAncestors() {
 		p.ancestors = readAncestors(&d)
@@ -196,6 +199,7 @@ func (c *Catalog) nextPart(maxBytes int) (body []byte, last bool) {
 	later := c.notCommitted()
 	if p.number == 0 {
 		p.limits, p.marks, p.ancestors = c.added.limits, later.marks, c.added.ancestors
+		p.bucket = c.added.bucket
 	}
 	var topics, producers []byte
 	if at.producers == nil {
@@ -289,6 +293,8 @@ func (c *Catalog) addPart(e *storage.Entry) error {
 	if p.number == 0 {
 		s.firstPart, s.parts, op.firstPart = e.Index, 0, true
 		s.limits, op.marks, s.ancestors = p.limits, p.marks, p.ancestors
+		s.bucket = p.bucket
+		s.bucket.noteTerm(e) // the part may be the first entry of its term
 	}
 	if p.number != s.parts { // a part is missing
 		s.firstPart = 0

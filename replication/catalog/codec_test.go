@@ -64,7 +64,8 @@ func TestGolden(t *testing.T) {
 	aborted.transactions.restore(goldenTransactions())
 	for name, body := range map[string][]byte{"changes": changes, "first_part": first.encode(), "last_part": last.encode(),
 		"transactions": goldenTransactions().take(2, 1000), "forget": aborted.EncodeForget(200), "objects": goldenObjects(), "sweep": EncodeSweep(150),
-		"level": EncodeLevel(2), "id": New(1, DefaultPolicy).EncodeID(300), "mark": EncodeMark(goldenLimits), "starts": EncodeStarts([]Start{{7, 200}, {0, 400}, {7, 250}})} {
+		"bucket": goldenBucketState.appendTo([]byte{controlBucket}),
+		"level":  EncodeLevel(2), "id": New(1, DefaultPolicy).EncodeID(300), "mark": EncodeMark(goldenLimits), "starts": EncodeStarts([]Start{{7, 200}, {0, 400}, {7, 250}})} {
 		require.True(t, IsControl(body))
 		path := filepath.Join("testdata", "golden", name+".hex")
 		if *update {

@@ -92,6 +92,7 @@ func (c *Catalog) Refound(n uint32, level Level) {
 	defer c.mu.Unlock()
 	c.added.ids.skipped += 1<<32 + uint64(n)
 	c.retireCluster()
+	c.added.bucket = BucketState{} // the new cluster needs a new prefix
 	c.transactions.abortAll()
 	c.added.level = max(c.added.level, level, FirstLevel)
 	l := &c.added.limits

@@ -345,6 +345,21 @@ func (c *Catalog) NeedsSweep(oldest uint64) bool {
 	return false
 }
 
+// ExpiredAfter returns the objects that are no longer live, but may have been after the entry with this index. A restore to that entry may
+// need them. It is for readers.
+func (c *Catalog) ExpiredAfter(index uint64) (objects []Object) {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	for _, partition := range slices.Sorted(maps.Keys(c.tier.objects)) {
+		for _, o := range c.deadObjects(partition) {
+			if o.stamp == 0 || o.stamp > index {
+				objects = append(objects, o)
+			}
+		}
+	}
+	return objects
+}
+
 // deadObjects returns the objects of a partition that are not live, in a complete catalog. The caller holds c.mu.
 func (c *Catalog) deadObjects(partition uint32) Objects {
 	l := c.tier.objects[partition]

@@ -41,14 +41,15 @@ var ErrInvalidAppend = errors.New("invalid append")
 type appendKind uint8
 
 const (
-	appendBatches    appendKind = iota // NewAppend, or a caller that fills in Data and Batches to avoid a copy
-	appendChanges                      // NewChanges
-	appendStarts                       // NewStarts
-	appendProducerID                   // NewProducerID
-	appendLevel                        // NewLevel
-	appendObject                       // NewObject
-	appendSweep                        // NewSweep
-	appendControl                      // newControl
+	appendBatches     appendKind = iota // NewAppend, or a caller that fills in Data and Batches to avoid a copy
+	appendChanges                       // NewChanges
+	appendStarts                        // NewStarts
+	appendProducerID                    // NewProducerID
+	appendLevel                         // NewLevel
+	appendObject                        // NewObject
+	appendSweep                         // NewSweep
+	appendBucketState                   // NewBucketState
+	appendControl                       // newControl
 )
 
 // Append is a request for one entry, and its result. [NewAppend], [NewChanges] and the other constructors
@@ -88,6 +89,7 @@ type Append struct {
 	settings uint64           // of appendStarts
 	level    catalog.Level    // of appendLevel
 	object   *catalog.Object  // of appendObject
+	bucket   *bucketChange    // of appendBucketState
 	control  []byte           // of appendSweep and appendControl: the body of the entry
 
 	size      int    // bytes of MaxInFlightBytes that it uses
@@ -409,6 +411,8 @@ func (c *Core) encode(a *Append) []byte {
 		return control(a.control)
 	case appendObject:
 		return c.encodeObject(a)
+	case appendBucketState:
+		return c.encodeBucketState(a)
 	case appendChanges:
 		return c.encodeChanges(a)
 	case appendStarts:

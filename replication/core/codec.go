@@ -130,6 +130,7 @@ func (m *Message) Encode(reserve int) [][]byte {
 		b = field.AppendUvarints(b, r.First, r.Commit, r.End, r.Last, uint64(r.Clock), r.Compacted, r.Since, uint64(r.Room), r.Checkpoint)
 		b = field.AppendUvarints(b, r.Wanted, uint64(r.Wake), r.Purged)
 		b = append(b, byte(r.MaxLevel))
+		b = field.AppendUvarints(b, r.SeenClaim)
 	case KindFetch, KindCopy:
 		b = field.AppendUvarints(b, m.FirstIndex, m.LastIndex)
 	case KindStored:
@@ -471,6 +472,7 @@ func (r *messageReader) report() Report {
 		r.Fail("room is more than 2")
 	}
 	s.Checkpoint, s.Wanted, s.Wake, s.Purged, s.MaxLevel = r.Uvarint(), r.Uvarint(), int64(r.Uvarint()), r.Uvarint(), catalog.Level(r.Byte())
+	s.SeenClaim = r.Uvarint()
 	return s
 }
 

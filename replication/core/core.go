@@ -50,6 +50,7 @@ type Core struct {
 	nodesChanged bool     // Output.Nodes has changed
 	grow         *growth  // nil: none
 	repairs      repairs
+	claims       claims
 
 	out Output
 }
@@ -89,6 +90,8 @@ type Output struct {
 	// Replaced is the index from which on the log must be compacted again, or 0. The cleaner must know it before the repairs
 	// begin.
 	Replaced uint64
+	// ClaimsChanged says that the log has a new claim of the bucket, or that a follower has reported one, so tiering may have work.
+	ClaimsChanged bool
 	// Appends and Barriers are complete; they contain their results.
 	Appends  []*Append
 	Barriers []*Barrier
@@ -198,6 +201,7 @@ func (c *Core) Ready() Output {
 	if c.solo != nil && c.grow != nil && len(c.tail.writes) == 0 {
 		c.leaveSolo()
 	}
+	c.noteCurrentClaim()
 	out := c.out
 	if c.nodesChanged {
 		out.Nodes, c.nodesChanged = c.known(), false
@@ -264,6 +268,9 @@ func (c *Core) Step(m *Message) error {
 	case KindReport:
 		if c.rn != nil {
 			p := c.membership.peer(m.Peer)
+			if p.report.SeenClaim != m.Report.SeenClaim {
+				c.out.ClaimsChanged = true
+			}
 			p.heard, p.report = c.ticks+1, m.Report
 			_, p.reported = c.cfg.Now()
 		}

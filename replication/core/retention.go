@@ -406,5 +406,6 @@ func (c *Core) reportNow() {
 	c.post(&Message{Kind: KindReport, To: c.leader.Node(), Report: Report{
 		First: c.log.FirstOffset(), Commit: c.log.EndOffset(), End: c.tail.last.Offset, Last: last,
 		Clock: c.retention.clock.read(), Cleaned: cleaned, Checkpoint: c.repairs.checkpoint, MaxLevel: catalog.MaxLevel,
+		SeenClaim: c.claims.seen,
 	}})
 }

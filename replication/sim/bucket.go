@@ -25,6 +25,7 @@ type bucketPlan struct {
 	errors, slow, deaths int           // one in n requests fails, takes seconds, or ends the process of its sender
 	outages              time.Duration // mean time between them
 	tierPlan
+	mistakePlan
 }
 
 // bucketService is the object store of a run, with the tasks that use it.
@@ -41,8 +42,9 @@ type bucketService struct {
 
 // prefix is the repository of one cluster, and what the simulator knows about it.
 type prefix struct {
-	objects store
-	changed time.Duration // when an object was last stored or deleted
+	objects  store
+	changed  time.Duration            // when an object was last stored or deleted
+	modified map[string]time.Duration // when each object was stored
 	// firstConfirmed and confirmed are the first and the highest index that a leader has reported as restorable.
 	firstConfirmed, confirmed uint64
 	// window is the last index of the newest base before the window.
@@ -56,8 +58,15 @@ type prefix struct {
 	baseTimes  map[uint64]time.Time // the earliest time of a base, by its last index
 	expired    bool                 // a hold has expired, or the disks were full
 	gap        bool
-	foreign    bool // the other cluster owns it
-	damaged    bool // an object was deleted or changed on purpose
+	foreign    bool   // the other cluster owns it
+	damaged    bool   // an object was deleted or changed on purpose
+	rotten     string // the key of that object, if only the scrub can notice the change
+	mistakeState
+}
+
+func (p *prefix) put(key string, data []byte, now time.Duration) {
+	p.objects[key], p.modified[key] = data, now
+	p.changed = now
 }
 
 func (b *bucketService) down() bool { return b.now < b.downUntil && !b.faultsOver }
@@ -68,6 +77,7 @@ func (w *world) drawBucketPlan() bucketPlan {
 		interval: pick(r, 1500*time.Millisecond, 3*time.Second), keep: pick(r, 4*time.Second, 8*time.Second, 16*time.Second),
 		parallel: pick(r, 1, 4), pieceBytes: pick(r, 3000, 20_000, 1<<20),
 		errors: pick(r, 0, 15, 50, 200), slow: pick(r, 0, 0, 50, 300), deaths: pick(r, 0, 0, 50, 300), outages: pick(r, 0, 15*time.Second),
+		mistakePlan: w.drawMistakePlan(),
 	}
 }
 
@@ -88,6 +98,7 @@ func (w *world) startBucket() {
 		w.stats.BucketOutages++
 		w.note("bucket: down until %v", b.downUntil)
 	})
+	b.scheduleMistakes()
 	b.every("bucket checks", time.Second, func(*stream) { b.checkContents() })
 	b.every("restores", 8*time.Second, func(*stream) { b.checkSomeRestore() })
 	b.every("damaged copies", 20*time.Second, func(*stream) { b.checkDamagedCopy() })
@@ -102,6 +113,10 @@ func (w *world) newPrefix() {
 	b.stopTasks(nil)
 	old := b.prefix
 	b.prefix = &prefix{objects: store{}, uploaded: store{}, restorable: map[uint64]uint64{}, baseTimes: map[uint64]time.Time{}}
+	b.modified, b.fewestVoters = map[string]time.Duration{}, map[uint64]int{}
+	for _, n := range w.nodes {
+		n.mount = mount{}
+	}
 	if old != nil { // The log of a lagging node can name deleted objects. The model has no lost records, so the operator recovers them.
 		b.inherited, b.former = old.uploaded, []bucket.Bucket{old.uploaded}
 	}
@@ -118,9 +133,10 @@ func (b *bucketService) checkObject(key string, data []byte) {
 		return
 	case b.foreign:
 		b.violated("%s is sent to a prefix that another cluster has claimed", key)
-	case isTiered(key):
+	case isTiered(key), dir == "writer", dir == "damaged":
 		return
 	case dir == "base":
+		b.checkChange(key)
 		b.stats.Bases++
 		return
 	case dir == "log":
@@ -148,11 +164,11 @@ func segmentName(first uint64) string {
 // checkStatus records what the newest leader reports as restorable.
 func (n *node) checkStatus() {
 	b, s := n.bucket, n.uploader.Status()
-	if errors.Is(s.Err, upload.ErrDiverged) {
-		n.violated("node %d: %v", n.id, s.Err)
-	}
 	if !s.Leading || n.leaders[n.core.BasicStatus().Term+1] != 0 || n.core.BasicStatus().Term < n.places[n.lastCommitted].Term {
 		return
+	}
+	if errors.Is(s.Err, upload.ErrConflict) && !b.everCloned {
+		n.violated("node %d: %v", n.id, s.Err)
 	}
 	if b.firstConfirmed == 0 && !s.NeedsBase { // the first base can arrive after the next leader has begun without it
 		b.firstConfirmed = s.Confirmed.Index
@@ -268,7 +284,7 @@ func (b *bucketService) await(what string, done func(c *repository.Contents, s u
 // caughtUp reports whether the bucket has all committed entries, and the leader reports no lag.
 func (b *bucketService) caughtUp(c *repository.Contents, s upload.Status) bool {
 	end, _ := reach(c)
-	return end == b.lastCommitted && s.Lag == 0 && s.Err == nil
+	return end == b.lastCommitted && s.Lag == 0 && s.Err == nil && !b.operatorClaims
 }
 
 // knowsTime reports whether a majority of the voters has a clock that the core accepts. Otherwise the leader makes no base, and says so.
@@ -295,7 +311,8 @@ func (w *world) checkUploaded() {
 		w.violated("entry %d was acknowledged %v ago, but a restore reaches entry %d: %v", acknowledged, b.interval, end, err)
 	}
 	if w.stream("damaged objects").IntN(2) == 0 {
-		b.damage(b.objects, false)
+		key := b.damage(b.objects, false)
+		b.operatorClaims = strings.HasPrefix(key, "writer/")
 		b.damaged = true
 	}
 }
@@ -306,11 +323,15 @@ func (w *world) checkIdleBucket() {
 	if b == nil || !w.knowsTime() {
 		return
 	}
+	if b.rotten != "" {
+		b.await("the scrub has not replaced "+b.rotten, func(*repository.Contents, upload.Status) bool { return b.objects[b.rotten] == nil })
+		w.stats.ScrubbedBuckets++
+	}
 	if b.damaged {
 		b.await("the bucket has not healed", b.caughtUp)
 		w.stats.HealedBuckets++
 	}
-	if !slices.ContainsFunc(w.nodes, func(n *node) bool { return n.clockError != 0 }) {
+	if w.clocksAreRight() {
 		b.await("the bucket of an idle cluster has not come to rest", func(c *repository.Contents, s upload.Status) bool {
 			atRest := b.now-b.changed > b.keep/2 && b.caughtUp(c, s)
 			return atRest && s.Damage == nil && len(c.Problems()) == 0 && b.minimal(c) && b.tierAtRest(c, s.Tier)
@@ -320,25 +341,37 @@ func (w *world) checkIdleBucket() {
 	b.checkRestore(b.objects, target{})
 }
 
-// minimal reports whether the bucket has only the cluster's head, one base, the segments of that base, and tiered objects.
+func (w *world) clocksAreRight() bool {
+	return !slices.ContainsFunc(w.nodes, func(n *node) bool { return n.clockError != 0 })
+}
+
+// minimal reports whether the bucket has only the cluster's head and claims, one base, the segments of that base, and tiered objects.
 func (b *bucketService) minimal(c *repository.Contents) bool {
 	manifest := c.Bases[0].Key()
 	return !slices.ContainsFunc(b.objects.keys(), func(key string) bool {
-		return !isTiered(key) && key != manifest && key != path.Join("head", c.Owner().String()) && !bytes.Contains(b.objects[manifest], []byte(key))
+		if isTiered(key) || strings.HasPrefix(key, "writer/") {
+			return false
+		}
+		return key != manifest && key != path.Join("head", c.Owner().String()) && !bytes.Contains(b.objects[manifest], []byte(key))
 	})
 }
 
-// damage deletes a random object, cuts it short, or flips one of its bits. Unless hidden is set, the leader's survey can notice the damage,
+// damage deletes a random object, cuts it short, or flips one of its bits. Unless hidden is set, the leader must notice the damage,
 // and tiered objects are spared, because they have no other copy.
 func (b *bucketService) damage(objects store, hidden bool) (key string) {
 	rng := b.stream("damaged objects")
-	key = pick(rng, slices.DeleteFunc(objects.keys(), func(key string) bool { return isTiered(key) && !hidden })...)
+	key = pick(rng, slices.DeleteFunc(objects.keys(), func(key string) bool {
+		return isTiered(key) && !hidden || strings.HasPrefix(key, "damaged/")
+	})...)
 	data, how := bytes.Clone(objects[key]), pick(rng, "delete", "delete", "cut", "flip")
 	at := rng.IntN(len(data))
 	switch surveyed := strings.HasPrefix(key, "head/") || strings.HasPrefix(key, "base/"); {
 	case how == "delete":
 		delete(objects, key)
-	case how == "flip" && (hidden || surveyed):
+	case how == "flip" && (hidden || surveyed || b.clocksAreRight()):
+		if !hidden && !surveyed && !strings.HasPrefix(key, "writer/") {
+			b.rotten = key
+		}
 		data[at] ^= 1 << rng.IntN(8)
 		objects[key] = data
 	default:

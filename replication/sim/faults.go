@@ -74,6 +74,9 @@ type Stats struct {
 	DamagedCopies, RefusedCopies                             int // copies of the bucket with a missing or changed object
 	HealedBuckets, IdleBuckets                               int
 	BucketRecoveries, InterruptedRestores                    int // after a disaster
+	ScrubbedBuckets                                          int // in which the scrub has found a changed byte
+	Unmounts, Clones, StrayObjects                           int // mistakes of the operator
+	ResolvedRefusals                                         int // by "cluster claim-bucket"
 
 	Objects, Downloads int // tiered objects that were recorded, and requests of readers for their parts
 	RefusedReads       int // while the bucket was down, or the node's catalog was behind

@@ -57,6 +57,7 @@ type node struct {
 	address     string
 	known       []core.Node // with which the process may exchange messages
 	off         bool        // must not boot
+	mount       mount
 
 	oldTail   []storage.Entry // the uncommitted entries that the last rebuild has read
 	oldCommit uint64          // the same log may lose the objects of later entries

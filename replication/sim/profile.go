@@ -89,6 +89,18 @@ var profiles = map[string]func(*plan){
 		p.focus(3, workloads{backup: true, tiering: true}, faults{transfers: time.Second, wipes: 10 * time.Second, kills: 10 * time.Second})
 		p.bucket.errors, p.bucket.slow, p.bucket.deaths, p.bucket.outages = 0, 50, 0, 0
 	},
+	// Nodes see other directories than the bucket, also when they are elected.
+	"bucket-mounts": func(p *plan) {
+		p.focus(3, workloads{backup: true, tiering: true}, faults{transfers: 10 * time.Second})
+		p.bucket.errors, p.bucket.slow, p.bucket.deaths, p.bucket.outages = 0, 0, 0, 0
+		p.bucket.mistakePlan = mistakePlan{otherBuckets: 8 * time.Second, unmounts: 12 * time.Second}
+	},
+	// Copies of a single server's disk start with its prefix, which also gets objects that no log knows.
+	"bucket-clones": func(p *plan) {
+		p.focus(1, workloads{backup: true, tiering: true}, faults{kills: 10 * time.Second})
+		p.bucket.errors, p.bucket.slow, p.bucket.deaths, p.bucket.outages = 0, 0, 0, 0
+		p.bucket.mistakePlan = mistakePlan{clones: 6 * time.Second, strayObjects: 6 * time.Second}
+	},
 }
 
 // failovers are the faults that replace a leader while its process keeps running.
@@ -99,4 +111,5 @@ func (p *plan) focus(nodes int, w workloads, f faults) {
 	p.nodes, p.founders = nodes, nodes
 	p.quorum, p.static = 0, false
 	p.workloads, p.faults = w, f
+	p.bucket.mistakePlan = mistakePlan{}
 }

@@ -101,16 +101,23 @@ func (r remote) request(what string, effect func()) error {
 	return nil
 }
 
+// maxLatency is the longest time that a request takes to arrive, unless it fails.
+const maxLatency = 4 * time.Second
+
 // latency returns the time that a request or its answer takes.
 func (r remote) latency() time.Duration {
 	rng := r.stream("bucket latency")
 	if rng.chance(r.slow) {
-		return rng.between(0, 4*time.Second)
+		return rng.between(0, maxLatency)
 	}
 	return rng.between(0, 10*time.Millisecond)
 }
 
-func (r remote) Put(_ context.Context, key string, size int64, write func(io.Writer) error) error {
+func (r remote) Put(ctx context.Context, key string, size int64, write func(io.Writer) error) error {
+	r.running.lastPut = key
+	if local := r.running.localDir(); local != nil {
+		return local.Put(ctx, key, size, write)
+	}
 	if n := r.running.node; n != nil && r.plan.bitFlips > 0 && r.stream("bit flips in uploads").chance(30) {
 		r.after(0, n.flipIfSpare)
 	}
@@ -120,9 +127,12 @@ func (r remote) Put(_ context.Context, key string, size int64, write func(io.Wri
 		return err
 	}
 	r.checkObject(key, data.Bytes())
+	if isTiered(key) {
+		r.running.node.noteVoters()
+	}
 	return r.request("put "+key, func() {
 		r.note("bucket: stores %s", key)
-		r.prefix.objects[key], r.prefix.changed = data.Bytes(), r.now
+		r.prefix.put(key, data.Bytes(), r.now)
 		if isTiered(key) {
 			r.prefix.uploaded[key] = data.Bytes()
 		}
@@ -130,6 +140,9 @@ func (r remote) Put(_ context.Context, key string, size int64, write func(io.Wri
 }
 
 func (r remote) Get(ctx context.Context, key string, offset, length int64) (io.ReadCloser, error) {
+	if local := r.running.localDir(); local != nil {
+		return local.Get(ctx, key, offset, length)
+	}
 	var body io.ReadCloser
 	var missing error
 	if err := r.request("get "+key, func() { body, missing = r.prefix.objects.Get(ctx, key, offset, length) }); err != nil {
@@ -142,10 +155,16 @@ func (r remote) Get(ctx context.Context, key string, offset, length int64) (io.R
 }
 
 func (r remote) List(ctx context.Context, dir, after string) ([]bucket.Object, error) {
+	if local := r.running.localDir(); local != nil {
+		return local.List(ctx, dir, after)
+	}
 	var objects []bucket.Object
 	var term uint64
 	err := r.request("list "+dir, func() {
 		objects, _ = r.prefix.objects.List(ctx, dir, after)
+		for i, o := range objects {
+			objects[i].Modified = wallTime(r.prefix.modified[o.Key])
+		}
 		term = r.places[r.lastCommitted].Term
 	})
 	if err != nil {
@@ -156,7 +175,14 @@ func (r remote) List(ctx context.Context, dir, after string) ([]bucket.Object, e
 }
 
 func (r remote) Delete(ctx context.Context, keys []string) error {
-	if t := r.running; t.listed > t.term && !strings.HasPrefix(keys[0], "head/") && !isTiered(keys[0]) {
+	if local := r.running.localDir(); local != nil {
+		return local.Delete(ctx, keys)
+	}
+	for _, key := range keys {
+		r.checkDeletion(key)
+	}
+	dir, _, _ := strings.Cut(keys[0], "/")
+	if t := r.running; t.listed > t.term && slices.Contains([]string{"base", "segments", "log"}, dir) {
 		r.violated("the leader of term %d deletes %s after a listing in term %d", t.term, keys[0], t.listed)
 	}
 	if rng := r.stream("bucket errors"); rng.chance(r.errors) { // only some of the objects are deleted

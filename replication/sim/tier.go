@@ -73,17 +73,18 @@ func (b *bucketService) alterTiering(rng *stream) {
 // tierOptions returns the options of a new process's uploader.
 func (n *node) tierOptions() upload.TierOptions {
 	b := n.bucket
-	serial := n.stream("uploaders").Uint32()
-	return upload.TierOptions{Leaving: n.cleaner.Leaving, MinWait: minBound, ObjectBytes: b.objectBytes, BlockBytes: b.blockBytes, FirstSerial: serial}
+	return upload.TierOptions{Leaving: n.cleaner.Leaving, MinWait: minBound, ObjectBytes: b.objectBytes, BlockBytes: b.blockBytes}
 }
 
 // startTierer gives a new process its cache, and the task that moves records.
 func (n *node) startTierer() {
-	const period = 500 * time.Millisecond
+	const period = 100 * time.Millisecond
 	b, u := n.bucket, n.uploader
 	n.cache = b.newCache(nodeView{b.objects, b})
 	b.spawn(n, n.stream("uploaders").between(0, period), func(t *task) {
+		t.tiering = true
 		for {
+			t.beginCall()
 			if !u.Tier(context.Background()) {
 				t.sleep(period)
 			}
@@ -161,6 +162,7 @@ func (w *world) addObjects(e *storage.Entry) {
 			p.tiered = o.End
 			first := p.between(o.First, o.End)[0]
 			w.recordings = append(w.recordings, recording{id: o.TieredID, key: o.Key(), first: first, end: o.End, index: e.Index})
+			w.bucket.checkWitnesses(&o)
 			if o.Term != e.Term {
 				w.violated("entry %d of term %d records the object %s of another term", e.Index, e.Term, o.Key())
 			}

@@ -30,6 +30,24 @@ type task struct {
 	yield func(struct{}) bool
 	// term is the term in which the node led when the present call began. listed is the cluster's term at the task's last listing.
 	term, listed uint64
+	began        time.Duration // when the present call began
+	local        store         // the node's mount.local at that time
+	tiering      bool          // the task calls Tier
+	lastPut      string        // key
+}
+
+// beginCall is called before each call of the uploader.
+func (t *task) beginCall() {
+	t.term, t.began, t.local = uploadNode{t.node}.Term(), t.now, t.node.mount.local
+}
+
+// localDir returns the directory that the task sees in place of the bucket, or nil. For tiering, that can change between any two requests.
+// The backup is not the only copy, so it checks the bucket only before an upload. To lose that race is to lose an object, which is another fault.
+func (t *task) localDir() store {
+	if t.tiering {
+		return t.node.mount.local
+	}
+	return t.local
 }
 
 // taskEnded is the panic that unwinds a stopped task.
@@ -138,13 +156,25 @@ func (n uploadNode) Barrier(context.Context) (uint64, error) {
 	return b.End, b.Err
 }
 
+func (n uploadNode) SawClaim(_ context.Context, serial uint64) {
+	n.later(0, func() {
+		n.core.SawClaim(serial)
+		n.handleReady()
+	})
+}
+
+func (n uploadNode) MajoritySawClaim(_ context.Context, serial uint64) bool {
+	n.noteVoters()
+	return n.core.MajoritySawClaim(serial)
+}
+
 func (n uploadNode) Partitions() readpath.Reader { return n.reader() }
 
 func (n uploadNode) Append(_ context.Context, a *core.Append) error {
 	t := n.bucket.running
 	var delay time.Duration
 	rng := n.stream("late objects")
-	if rng.chance(10) { // other nodes may lead in the meantime
+	if rng.chance(20) { // other nodes may lead in the meantime
 		delay = rng.between(0, 4*time.Second)
 	}
 	n.later(delay, func() {
@@ -161,6 +191,9 @@ func (n uploadNode) Clocks(context.Context) (low, high int64) {
 	return low, high
 }
 
+// scrubInterval is short enough for the scrub to find damage before a run gives up.
+const scrubInterval = 20 * time.Second
+
 // startUploader starts the uploader of a new process, if the run has a bucket.
 func (n *node) startUploader() {
 	b := n.bucket
@@ -168,18 +201,21 @@ func (n *node) startUploader() {
 		return
 	}
 	u := upload.New(upload.Options{
-		Config: upload.Config{Bucket: remote{b, b.prefix}, Interval: b.interval, Keep: b.keep, Former: b.former},
-		Log:    n.log, Node: uploadNode{n}, Tier: n.tierOptions(),
+		Config: upload.Config{Bucket: remote{b, b.prefix}, Interval: b.interval, Keep: b.keep, ScrubInterval: scrubInterval, Former: b.former},
+		Log:    n.log, Node: uploadNode{n}, Tier: n.tierOptions(), Random: n.stream("writer ids").Uint64,
 		Now:      func() time.Duration { return n.now + time.Duration(n.count) }, // it advances with each event, so a lag of 0 means none
 		Parallel: b.parallel, Serial: true, PieceBytes: b.pieceBytes, Logger: slog.New(slog.DiscardHandler),
 	})
 	n.uploader = u
 	rng := n.stream("uploaders")
-	ship := func(ctx context.Context) { u.Ship(ctx, rng.chance(100)) }
-	for _, work := range []func(context.Context){ship, u.Maintain} {
+	ship := func(ctx context.Context) {
+		u.Ship(ctx, rng.chance(100))
+		b.running.claimIfAsked(ctx, u)
+	}
+	for _, work := range []func(context.Context){ship, u.Maintain, u.Scrub} {
 		b.spawn(n, rng.between(0, u.Period()), func(t *task) {
 			for {
-				t.term = uploadNode{n}.Term()
+				t.beginCall()
 				work(context.Background())
 				if t.term != 0 {
 					n.checkStatus()
@@ -227,7 +263,7 @@ const otherCluster repository.Cluster = 2
 func (t *task) intrude() {
 	r := remote{t.bucketService, t.prefix}
 	err := errBucket
-	for ; err != nil && !errors.Is(err, repository.ErrForeign); err = repository.Claim(context.Background(), r, otherCluster) {
+	for ; err != nil && !errors.Is(err, repository.ErrForeign); err = repository.Acquire(context.Background(), r, otherCluster) {
 		t.sleep(10 * time.Millisecond)
 	}
 	t.note("another cluster claims the prefix: %v", err)

@@ -68,6 +68,8 @@ func TestBucket(t *testing.T) {
 		"Objects", "Downloads", "RefusedReads", "Lookups", "TieredRestores")
 	requireCoverage(t, "bucket-restore", "PurgedRestores")
 	requireCoverage(t, "bucket-outages", "BucketGaps")
+	requireCoverage(t, "bucket-mounts", "Unmounts")
+	requireCoverage(t, "bucket-clones", "Clones", "StrayObjects", "ResolvedRefusals", "ScrubbedBuckets")
 }
 
 func TestSameSeedGivesTheSameTrace(t *testing.T) {

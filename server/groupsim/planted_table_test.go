@@ -116,6 +116,14 @@ var plantedBugs = []plantedBug{
 	{name: "aborted batches tiered", profile: "bucket-restore", violation: "gets .* aborted"},
 	{name: "retention ignores objects", profile: "bucket-restore", violation: "has expired after"},
 
+	// An operator's mistakes with the bucket: see docs/internals/claims.md.
+	{name: "only the leader sees the bucket", profile: "bucket-mounts", violation: "voters can have seen it"},
+	{name: "bucket checked only at the election", profile: "bucket-mounts", violation: "was confirmed, but|lacks the live object"},
+	{name: "empty bucket adopted", profile: "bucket-mounts", violation: "was confirmed, but|lacks the live object"},
+	{name: "unknown object deleted at once", profile: "bucket-clones", violation: "unknown object .* is deleted after"},
+	{name: "unknown claim ignored", profile: "bucket-clones", violation: "two servers use the prefix"},
+	{name: "conflict forgotten", profile: "bucket-clones", violation: "although two servers use the prefix"},
+
 	// Seeds find these bugs too rarely, even with a profile.
 	{name: "suffix stays", test: "storage.TestTruncateSuffixInSegmentOfAnySize", violation: `actual *: uint64\(0x6\)`},
 	{name: "stale partition index", test: "storage.TestPartitions", violation: "locate offset .* corrupt"},

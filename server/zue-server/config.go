@@ -157,6 +157,8 @@ func (c *config) flags(f *pflag.FlagSet) {
 	c.member.Backup = replication.Backup{Interval: replication.DefaultBackupInterval, Keep: replication.DefaultBackupKeep}
 	f.Var((*longDuration)(&c.member.Backup.Interval), "bucket-interval", "each acknowledged record is in the bucket within this time")
 	f.Var((*longDuration)(&c.member.Backup.Keep), "bucket-keep", "a restore from the bucket can go back this far")
+	c.member.Backup.ScrubInterval = replication.DefaultBackupScrubInterval
+	f.Var((*longDuration)(&c.member.Backup.ScrubInterval), "bucket-scrub-interval", "read the whole bucket this often, to find damage; 0: never")
 	f.StringVar(&c.compression, "compression", "none", "`codec` for records that clients send one by one: none, gzip, snappy, lz4, zstd")
 	f.IntVar(&c.member.Storage.IndexInterval, "index-interval", storage.DefaultIndexInterval, "add an index entry after this many `bytes` of log, 64 to 1048576")
 	f.IntVar(&c.member.Server.MaxConnections, "max-connections", 0, "maximum `number` of client connections (default 20000, or 5000 with TLS; fewer with less than 512MiB of --max-memory, or a low ulimit -n)")
@@ -392,7 +394,11 @@ func (c *config) readBucket(check checker, flags *pflag.FlagSet) (err error) {
 	o := &c.member.Backup
 	check(o.Interval >= minBucketInterval && o.Interval <= time.Hour, "bucket-interval", "must be between %v and 1h", minBucketInterval)
 	check(o.Keep >= time.Second, "bucket-keep", "must be at least 1s")
-	for _, flag := range []string{"bucket-interval", "bucket-keep", "former-bucket"} {
+	check(o.ScrubInterval == 0 || o.ScrubInterval >= time.Second, "bucket-scrub-interval", "must be at least 1s, or 0")
+	if o.ScrubInterval == 0 {
+		o.ScrubInterval = -1 // never
+	}
+	for _, flag := range []string{"bucket-interval", "bucket-keep", "bucket-scrub-interval", "former-bucket"} {
 		check(c.bucket != "" || !flags.Changed(flag), flag, "needs --bucket")
 	}
 	if c.bucket == "" && !flags.Changed("bucket") {

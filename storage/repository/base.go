@@ -274,7 +274,9 @@ func (c *Contents) WriteBase(ctx context.Context, source Source, o BaseOptions) 
 func (c *Contents) reusable() map[string]file {
 	found := map[string]file{}
 	for _, key := range c.interrupted() {
-		found[path.Base(key)] = file{key, c.segments[key].Size - trailerBytes}
+		if !c.markers[key] {
+			found[path.Base(key)] = file{key, c.segments[key].Size - trailerBytes}
+		}
 	}
 	if newest := c.newest(); newest != nil {
 		for _, f := range newest.manifest.Files {

@@ -141,11 +141,11 @@ func TestOwner(t *testing.T) {
 	f := example(t)
 	keys := f.keys("")
 	require.NoError(t, CheckAccess(t.Context(), f.memory))
-	require.NoError(t, Claim(t.Context(), f.memory, f.cluster))
+	require.NoError(t, Acquire(t.Context(), f.memory, f.cluster))
 	require.Equal(t, f.place(30), f.survey().head, "the claim keeps the head")
 	for _, f.cluster = range []Cluster{0, 2} {
 		require.ErrorContains(t, CheckOwner(t.Context(), f.memory, f.cluster), "belongs to cluster 00000000000000c1")
-		require.ErrorIs(t, Claim(t.Context(), f.memory, f.cluster), ErrForeign)
+		require.ErrorIs(t, Acquire(t.Context(), f.memory, f.cluster), ErrForeign)
 		_, _, err := f.writeBase(f.survey(), BaseOptions{})
 		require.ErrorIs(t, err, ErrForeign)
 	}
@@ -153,7 +153,7 @@ func TestOwner(t *testing.T) {
 
 	f = newFixture(t, 0, storage.MinSegmentBytes)
 	f.base(1, 0)
-	require.ErrorContains(t, Claim(t.Context(), f.memory, 1), "backups that zue-client has made")
+	require.ErrorContains(t, Acquire(t.Context(), f.memory, 1), "backups that zue-client has made")
 }
 
 // TestClaimRace tries all orders of the requests of two clusters. Each bit of order chooses the cluster that makes the next request.
@@ -166,7 +166,7 @@ func TestClaimRace(t *testing.T) {
 		var running [2]bool
 		for i := range 2 {
 			go func() {
-				errs[i] = Claim(t.Context(), hooked{m, func() error {
+				errs[i] = Acquire(t.Context(), hooked{m, func() error {
 					paused <- true
 					<-turns[i]
 					return nil

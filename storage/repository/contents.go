@@ -43,8 +43,9 @@ type Contents struct {
 	pieces     pieces        // of the owner
 	segments   map[string]bucket.Object
 	tiered     TieredSizes
+	markers    DamageMarkers   // see AvoidDamaged
 	lastNumber int64           // of all bases, also interrupted ones
-	foreign    []string        // keys of heads and pieces of other clusters
+	foreign    []string        // keys of the heads of other clusters
 	strays     []bucket.Object // unfinished files, and objects of CheckAccess
 }
 
@@ -135,12 +136,8 @@ func (c *Contents) listPieces(ctx context.Context) error {
 	}
 	objects, err := c.list(ctx, logDir)
 	for _, o := range objects {
-		switch p, ok := parsePiece(o); {
-		case !ok:
-		case p.Cluster == owner:
+		if p, ok := parsePiece(o); ok && p.Cluster == owner {
 			c.pieces = append(c.pieces, p)
-		default:
-			c.foreign = append(c.foreign, o.Key)
 		}
 	}
 	c.pieces.sort()
@@ -154,6 +151,12 @@ func (c *Contents) listSegments(ctx context.Context) error {
 			c.segments[o.Key], c.lastNumber = o, max(c.lastNumber, sender.number)
 		}
 	}
+	c.checkBases()
+	return err
+}
+
+// checkBases sets the error of each base with a missing or damaged file.
+func (c *Contents) checkBases() {
 	for _, base := range c.Bases {
 		for _, f := range base.manifest.Files {
 			if base.Err == nil {
@@ -161,7 +164,6 @@ func (c *Contents) listSegments(ctx context.Context) error {
 			}
 		}
 	}
-	return err
 }
 
 // check returns an error unless the listing has a file.
@@ -170,7 +172,7 @@ func (c *Contents) check(f file) error {
 	if !found {
 		return missing(f.Key)
 	}
-	return checkSize(o, f.Size)
+	return cmp.Or(checkSize(o, f.Size), c.markers.Check(f.Key))
 }
 
 // newest returns the newest base with a readable manifest, or nil.
@@ -335,7 +337,7 @@ func (c *Contents) Prune(ctx context.Context, first int, now time.Time) error {
 	for _, base := range c.Bases[:first] {
 		manifests = append(manifests, base.Key())
 	}
-	if err := c.delete(ctx, manifests); err != nil { // first, so that no base is ever incomplete
+	if err := deleteKeys(ctx, c.bucket, manifests); err != nil { // first, so that no base is ever incomplete
 		return err
 	}
 	c.Bases = slices.Clone(c.Bases[first:])
@@ -347,6 +349,12 @@ func (c *Contents) Prune(ctx context.Context, first int, now time.Time) error {
 	}
 	for _, key := range c.interrupted() {
 		delete(unneeded, key)
+	}
+	if c.Owner() != 0 { // a later base whose manifest is damaged or missing keeps its segments for as long as an intact one would
+		maps.DeleteFunc(unneeded, func(key string, _ bucket.Object) bool {
+			sender, _ := senderOf(key)
+			return sender.number > c.Bases[0].number
+		})
 	}
 	keys := append(slices.Sorted(maps.Keys(unneeded)), c.foreign...)
 	maps.DeleteFunc(c.segments, func(key string, _ bucket.Object) bool { return unneeded[key].Key != "" })
@@ -363,14 +371,7 @@ func (c *Contents) Prune(ctx context.Context, first int, now time.Time) error {
 		}
 	}
 	c.foreign, c.strays = nil, nil
-	return c.delete(ctx, keys)
-}
-
-func (c *Contents) delete(ctx context.Context, keys []string) error {
-	if len(keys) == 0 {
-		return nil
-	}
-	return c.bucket.Delete(ctx, keys)
+	return deleteKeys(ctx, c.bucket, keys)
 }
 
 // errEmpty returns the error for a repository without a base.

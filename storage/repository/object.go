@@ -34,6 +34,8 @@ const (
 	logDir     = "log"
 	tierDir    = "tier"
 	checkDir   = "check"
+	writerDir  = "writer"
+	damagedDir = "damaged"
 )
 
 const (

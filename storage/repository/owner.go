@@ -97,14 +97,14 @@ func CheckOwner(ctx context.Context, b bucket.Bucket, c Cluster) error {
 		return errClientBackups
 	}
 	if o.newest == nil && slices.Contains(o.heads, c) {
-		return nil // Claim decides between several heads
+		return nil // Acquire decides between several heads
 	}
 	return o.check(c)
 }
 
-// Claim makes a cluster the owner of a repository, unless it is already. Of several clusters, at most one succeeds. The others get an
+// Acquire makes a cluster the owner of a repository, unless it is already. Of several clusters, at most one succeeds. The others get an
 // error that wraps [ErrForeign].
-func Claim(ctx context.Context, b bucket.Bucket, c Cluster) error {
+func Acquire(ctx context.Context, b bucket.Bucket, c Cluster) error {
 	o, err := readOwnership(ctx, b)
 	if err == nil && o.check(c) == nil && !slices.Contains(o.heads, c) {
 		if err = WriteHead(ctx, b, c, storage.Place{}); err == nil {
@@ -119,6 +119,12 @@ func Claim(ctx context.Context, b bucket.Bucket, c Cluster) error {
 		return cmp.Or(b.Delete(ctx, []string{headKey(c)}), refusal)
 	}
 	return refusal
+}
+
+// IsAcquired reports whether a repository has the head of any cluster. An empty mount point has none.
+func IsAcquired(ctx context.Context, b bucket.Bucket) (bool, error) {
+	heads, err := b.List(ctx, headDir, "")
+	return len(claimants(heads)) > 0, err
 }
 
 // CheckAccess writes, reads and deletes an object.

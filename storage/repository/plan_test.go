@@ -187,6 +187,7 @@ func TestPrune(t *testing.T) {
 		f.cluster++ // a cluster that has lost the race for the repository
 		f.head(0)
 		f.piece(0, 40, 0)
+		want = append(want, f.keys("log/"+f.cluster.String())...) // they may be its only copy
 		c := f.survey()
 		c.bucket = failAfter(f.memory, requests)
 		done = c.Prune(t.Context(), 2, minute(0).Add(StrayAge)) == nil

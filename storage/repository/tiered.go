@@ -14,6 +14,7 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/bucket"
@@ -35,7 +36,7 @@ const MaxTieredBytes = 1 << 30
 // ErrNoBatch says that an object would be empty.
 var ErrNoBatch = errors.New("there is no batch")
 
-// TieredID identifies a tiered object: it is the Serial-th one that the leader of Term has begun.
+// TieredID identifies a tiered object: the leader of Term has drawn its Serial at random.
 type TieredID struct {
 	Partition    uint32
 	First        uint64 // offset from which on the object has the partition's records
@@ -49,7 +50,7 @@ func (id TieredID) Key() string {
 	return fmt.Sprintf(tieredKeyFormat, id.Partition, id.First, id.Term, id.Serial)
 }
 
-// Compare orders objects by partition, and then by the time of their upload.
+// Compare orders objects by partition, term and serial.
 func (id TieredID) Compare(other TieredID) int {
 	return cmp.Or(cmp.Compare(id.Partition, other.Partition), cmp.Compare(id.Term, other.Term), cmp.Compare(id.Serial, other.Serial))
 }
@@ -325,6 +326,17 @@ func (c *Contents) Tiered() TieredSizes { return c.tiered }
 func ListTiered(ctx context.Context, b bucket.Bucket) (TieredSizes, error) {
 	objects, err := b.List(ctx, tierDir, "")
 	return tieredIn(objects), err
+}
+
+// ListTieredBefore is like [ListTiered], and also returns the objects that were uploaded before a time, by the bucket's clock.
+func ListTieredBefore(ctx context.Context, b bucket.Bucket, limit time.Time) (all TieredSizes, old []TieredID, err error) {
+	objects, err := b.List(ctx, tierDir, "")
+	for _, o := range objects {
+		if id, ok := parseTieredKey(o.Key); ok && o.Modified.Before(limit) {
+			old = append(old, id)
+		}
+	}
+	return tieredIn(objects), old, err
 }
 
 // DeleteTiered deletes objects.

@@ -25,9 +25,20 @@ func TestTieringPage(t *testing.T) {
 	runBucketPage(t, "docs/guides/tiering.md")
 }
 
-// runBucketPage runs the commands of a page that restores a topic to a second server. It repeats a command until the upload lets it print
-// what the page shows.
+func TestBucketMistakesPage(t *testing.T) {
+	t.Parallel()
+	runUntilShown(t, "docs/guides/bucket-mistakes.md")
+}
+
+// runBucketPage runs the commands of a page that restores a topic to a second server.
 func runBucketPage(t *testing.T, path string) shell {
+	sh, port := runUntilShown(t, path)
+	require.Equal(t, sh.run(0, "seq 100"), sh.run(0, fmt.Sprint("zue-client consume orders --nodes 127.0.0.1:", port+1)))
+	return sh
+}
+
+// runUntilShown runs the commands of a page, and repeats each one until the upload lets it print what the page shows. It returns the first port.
+func runUntilShown(t *testing.T, path string) (shell, int) {
 	sh, port := newShell(t), harness.FreePorts(t, 2)[0]
 	sh.env = []string{fmt.Sprint("ZUE_NODES=127.0.0.1:", port)}
 	page := strings.NewReplacer("9001", fmt.Sprint(port), "9002", fmt.Sprint(port+1), "/home/me", sh.dir, "$PWD", sh.dir).Replace(document(t, path))
@@ -41,13 +52,12 @@ func runBucketPage(t *testing.T, path string) shell {
 			}
 			harness.Eventually(t, command, func() error {
 				out, err := sh.command(command).CombinedOutput()
-				if err != nil || varying.ReplaceAllString(string(out), " ") != varying.ReplaceAllString(want+"\n", " ") {
+				if err != nil || varying.ReplaceAllString(string(out)+"\n", " ") != varying.ReplaceAllString(want+"\n", " ") {
 					return fmt.Errorf("it prints %q (%v)", out, err)
 				}
 				return nil
 			})
 		}
 	}
-	require.Equal(t, sh.run(0, "seq 100"), sh.run(0, fmt.Sprint("zue-client consume orders --nodes 127.0.0.1:", port+1)))
-	return sh
+	return sh, port
 }

@@ -92,9 +92,22 @@ func replaceOwner(s *scene) func() {
 	s.awaitBase()
 	restart := s.stopNodes(s.nodes...)
 	require.NoError(s.t, os.RemoveAll(s.bucket.Path))
-	require.NoError(s.t, repository.Claim(s.t.Context(), s.bucket.Dir, 1))
+	require.NoError(s.t, repository.Acquire(s.t.Context(), s.bucket.Dir, 1))
 	s.bucket.onPut.set(unavailable) // so the check at the start cannot see the owner
 	restart()
+	return nil
+}
+
+func ownBucket(t *testing.T, o *server.MemberOptions) {
+	o.Backup.Bucket = bucket.Dir{Path: t.TempDir()}
+}
+
+// contestBucket writes the claim of another history.
+func contestBucket(s *scene) func() {
+	s.awaitBase()
+	var cluster repository.Cluster
+	require.NoError(s.t, cluster.UnmarshalText([]byte(s.nodes[0].member.Status().Cluster.ID)))
+	require.NoError(s.t, repository.WriteClaim(s.t.Context(), s.bucket.Dir, cluster, repository.Claim{Writer: 1, Serial: 1}))
 	return nil
 }
 

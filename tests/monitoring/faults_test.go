@@ -78,6 +78,14 @@ var faults = []fault{
 	{name: "the bucket is damaged", bucket: true, tune: keepLong, cause: damageBucket, text: "is damaged", alerts: []string{"ZueBucketDamaged"}, shown: "zue_bucket_damaged", least: 1},
 	{name: "the bucket has another owner", bucket: true, cause: replaceOwner, text: "uploads nothing", alerts: []string{"ZueBucketLag"}, shown: "zue_bucket_lag", least: 1},
 	{
+		name: "the nodes see different buckets", nodes: 3, bucket: true, tune: ownBucket, text: "the nodes see different buckets",
+		alerts: []string{"ZueBucketsDiffer"}, shown: "zue_bucket_differs", least: 1,
+	},
+	{
+		name: "a copy uses the prefix", bucket: true, cause: contestBucket, text: "two servers use this prefix",
+		alerts: []string{"ZueBucketRefused"}, shown: "zue_bucket_refused", least: 1,
+	},
+	{
 		name: "the leader has no bucket", nodes: 3, bucket: true, cause: leadWithoutBucket, text: "leads without --bucket",
 		alerts: []string{"ZueLeaderWithoutBucket"}, shown: `zue_is_leader.*instance="1"`, least: 1,
 	},
@@ -105,7 +113,7 @@ const refusalAlert = "ZueRefusesAppends"
 
 // Each alert has a fault, and a line in the guide.
 func TestEachAlertIsCovered(t *testing.T) {
-	covered := []string{refusalAlert}
+	covered := []string{refusalAlert, manyObjectsAlert}
 	for _, f := range faults {
 		covered = append(covered, f.alerts...)
 	}

@@ -7,6 +7,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -88,4 +89,19 @@ func TestDescribeTieredTopic(t *testing.T) {
 	answer, err := req.RequestWith(t.Context(), s.kafka())
 	require.NoError(t, err)
 	require.Equal(t, "true", *answer.Resources[0].Configs[0].Value)
+}
+
+const manyObjectsAlert = "ZueTierManyObjects"
+
+// No test can wait for 250,000 objects, so this one scales the real sample of one object.
+func TestManyObjects(t *testing.T) {
+	s := (&fault{bucket: true, tune: tierSoon}).begin(t)
+	s.appendTiered()
+	many := s.await("zue_tier_kept_objects", 1, 1)
+	for series := range many {
+		if strings.HasPrefix(series, "zue_tier_kept_objects") {
+			many[series] *= 250_000
+		}
+	}
+	requireAlerts(t, many, many, 20, fmt.Sprintf("alertname=%q", manyObjectsAlert))
 }

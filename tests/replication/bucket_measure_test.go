@@ -166,6 +166,7 @@ func TestRequestsToBucket(t *testing.T) {
 		segments = 1e6 * 30 * 86400 / (64 << 20) // each one is sent for a base, and again if cleaning has changed it
 		// Four surveys a day list and delete a week's pieces and a month's segments, a thousand at a time, and read up to 170 manifests.
 		surveys = 120 * ((7*8640+segments)/1000 + 170 + 10)
+		scrubs  = 7*8640 + segments // each object once a month
 	)
 	s3 := startRemote(t)
 	c := startSingle(t, nil, "--bucket", s3.Location("zue"))
@@ -174,14 +175,14 @@ func TestRequestsToBucket(t *testing.T) {
 	before := s3.Requests.Load()
 	produceAt(t, c.nodes[0], 1, duration)
 	seen := s3.Requests.Load() - before
-	total := float64(seen*int64(month/duration)) + 2*segments + surveys
+	total := float64(seen*int64(month/duration)) + 2*segments + surveys + scrubs
 	t.Logf("%d requests in %v; %.0f a month, with %.0f for bases and %.0f for surveys", seen, duration, total, 2*segments, surveys)
-	assert.Less(t, total, 400_000.0)
+	assert.Less(t, total, 800_000.0) // half of them are reads of claims and for the scrub, which cost a tenth of an upload
 
 	<-time.After(time.Minute)
 	before = s3.Requests.Load()
 	<-time.After(time.Minute)
-	assert.Equal(t, before, s3.Requests.Load(), "in an idle minute")
+	assert.LessOrEqual(t, s3.Requests.Load(), before+1, "an idle minute has one listing of the claims")
 }
 
 // TestAgeOfUpload measures how long acknowledged records are not in the bucket, with 30 ms for each request, while leaders are killed

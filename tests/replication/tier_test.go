@@ -452,7 +452,7 @@ func testRestoreOfTiered(t *testing.T, s3 *seaweed.Server, prefix string) {
 	}
 	require.Equal(t, kerr.KafkaStorageError.Code, u.fetchCode("tiered", 0), "without a bucket")
 	restart("--bucket", s3.Location(u.prefix))
-	u.awaitBucket("missing objects", func(b *wire.BucketStatus) bool { return b.Tier.Missing == b.Tier.Objects && b.Tier.Missing > 0 })
+	u.awaitBucket("a refusal", func(b *wire.BucketStatus) bool { return b.Refused && strings.Contains(b.Problem, "--former-bucket") })
 	require.Equal(t, kerr.KafkaStorageError.Code, u.fetchCode("tiered", 0), "without the former bucket")
 
 	s3.SetFaults(onTiered(func(r *http.Request) seaweed.Fault {

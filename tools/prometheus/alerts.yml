@@ -56,6 +56,19 @@ groups:
         expr: max(zue_bucket_damaged) == 1
         labels: {severity: warning}
         annotations: {summary: "an object in the bucket is missing or damaged"}
+      - alert: ZueBucketsDiffer
+        expr: zue_bucket_differs == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations: {summary: "the nodes see different buckets, or the bucket is not mounted on {{ $labels.instance }}"}
+      - alert: ZueBucketRefused
+        expr: max(zue_bucket_refused) == 1
+        labels: {severity: critical}
+        annotations: {summary: "the leader uploads nothing, because it is the wrong bucket, or two servers use the prefix"}
+      - alert: ZueTierManyObjects
+        expr: max(zue_tier_kept_objects / zue_tier_max_objects) >= 0.5
+        labels: {severity: warning}
+        annotations: {summary: "the cluster has {{ $value | humanizePercentage }} of the objects at which tiering stops"}
       - alert: ZueLeaderWithoutBucket
         expr: (zue_is_leader == 1 unless on (instance) zue_bucket_interval_seconds) and on () zue_bucket_interval_seconds
         for: 5m

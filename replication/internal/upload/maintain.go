@@ -32,14 +32,15 @@ var (
 
 // maintainer is the state of [Uploader.Maintain].
 type maintainer struct {
-	term     uint64
-	elected  time.Duration
-	contents *repository.Contents // nil: the next attempt begins with a survey
-	surveyed time.Duration
-	based    time.Duration // when the newest base was made
-	appended uint64        // the log's Metrics.Bytes then, or at the election
-	retry    time.Duration // no attempt before this time
-	pause    time.Duration // before the last retry
+	term          uint64
+	elected       time.Duration
+	contents      *repository.Contents // nil: the next attempt begins with a survey
+	surveyed      time.Duration
+	wantedSurveys uint64        // that of the progress before the last survey
+	based         time.Duration // when the newest base was made
+	appended      uint64        // the log's Metrics.Bytes then, or at the election
+	retry         time.Duration // no attempt before this time
+	pause         time.Duration // before the last retry
 }
 
 // Maintain makes a base, and deletes unneeded objects, if it is time to.
@@ -72,7 +73,8 @@ func (u *Uploader) Maintain(ctx context.Context) {
 func (u *Uploader) maintain(ctx context.Context, p progress) error {
 	m, log := &u.maintainer, u.o.Log.Metrics()
 	pause := min(u.o.Keep/surveysPerKeep, maxSurveyPause)
-	if m.contents != nil && p.gap == 0 && u.o.Now()-m.surveyed < pause {
+	surveyDue := m.contents == nil || m.wantedSurveys != p.wantedSurveys || u.o.Now()-m.surveyed >= u.surveyPause()
+	if !surveyDue && p.gap == 0 {
 		if u.o.Now()-m.based < pause/basesPerSurvey || log.Bytes-m.appended <= uint64(log.EntryBytes) {
 			return nil
 		}
@@ -82,14 +84,45 @@ func (u *Uploader) maintain(ctx context.Context, p progress) error {
 	if low == 0 {
 		return errNoTime
 	}
-	if err := u.survey(ctx, p); err != nil {
+	storedBefore := u.stored.Load()
+	markers, err := u.survey(ctx, p)
+	if err != nil {
 		return err
 	}
+	m.wantedSurveys = p.wantedSurveys
 	now, c := time.UnixMilli(low), m.contents
-	pruned := c.Prune(ctx, firstNeeded(c, now.Add(-u.o.Keep)), now) // a bucket that refuses deletions still gets bases
+	window, pruneErr := u.prune(ctx, now) // a bucket that refuses deletions still gets bases
+	u.stored.Add(c.Size() - storedBefore)
 	u.describe(c)
-	u.inTerm(p.term, func(p *progress) { p.surveys, p.oldest = p.surveys+1, oldestEnd(c) })
-	return cmp.Or(u.writeBaseIfDue(ctx, now, pause), pruned)
+	list := &scrubList{objects: c.DataObjects(), markers: markers, time: now}
+	u.inTerm(p.term, func(p *progress) {
+		p.surveys++
+		p.window = window
+		p.firstRestorable = oldestEnd(c)
+		p.scrubList = list
+	})
+	return cmp.Or(u.writeBaseIfDue(ctx, now, pause), pruneErr)
+}
+
+// surveyPause returns the time between two surveys. The scrub learns of new objects from them, so a short scrub interval shortens it.
+func (u *Uploader) surveyPause() time.Duration {
+	pause := min(u.o.Keep/surveysPerKeep, maxSurveyPause)
+	if u.o.ScrubInterval > 0 {
+		return min(pause, u.o.ScrubInterval)
+	}
+	return pause
+}
+
+// prune deletes what precedes the newest complete base that is older than Config.Keep. Without such a base it deletes nothing, because
+// objects that look unneeded may belong to a base whose manifest is missing.
+func (u *Uploader) prune(ctx context.Context, now time.Time) (restoreWindow, error) {
+	c, since := u.maintainer.contents, now.Add(-u.o.Keep)
+	first := firstNeeded(c, since, now)
+	if first < 0 {
+		return restoreWindow{}, nil
+	}
+	err := c.Prune(ctx, first, now)
+	return restoreWindow{since: since, oldest: oldestEnd(c)}, err
 }
 
 func (u *Uploader) writeBaseIfDue(ctx context.Context, now time.Time, pause time.Duration) error {
@@ -106,14 +139,22 @@ func (u *Uploader) writeBaseIfDue(ctx context.Context, now time.Time, pause time
 }
 
 // survey reads the contents of the bucket, and checks that they are what the uploader expects.
-func (u *Uploader) survey(ctx context.Context, p progress) error {
+func (u *Uploader) survey(ctx context.Context, p progress) (repository.DamageMarkers, error) {
 	c, err := repository.Survey(ctx, u.o.Bucket, repository.Transfer{Parallel: u.concurrent(u.o.Parallel)})
 	if err != nil {
-		return err
+		return nil, err
+	}
+	markers, err := repository.ListDamageMarkers(ctx, u.o.Bucket)
+	if err != nil {
+		return nil, err
+	}
+	c.AvoidDamaged(markers)
+	if err := u.checkClaims(ctx, p.tenure); err != nil {
+		return nil, err
 	}
 	if !planted.Bug("deposed leader prunes") {
 		if err := u.confirm(ctx, p.term); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	end := endOf(c)
@@ -122,10 +163,10 @@ func (u *Uploader) survey(ctx context.Context, p progress) error {
 		_, err = u.has(end)
 	}
 	if isRefusal(err) {
-		u.inTerm(p.term, func(p *progress) { p.resumed = false }) // Ship checks again, and stops
+		u.suspend(p.term)
 	}
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if _, err := c.Plan(repository.Point{}); p.gap == 0 && (err != nil || end.Index < p.confirmed.Index) {
 		u.o.Logger.Error("the bucket has lost objects, so it needs a new base", "bucket", u.o.Bucket.String(), "err", errors.Join(c.Problems()...))
@@ -133,9 +174,9 @@ func (u *Uploader) survey(ctx context.Context, p progress) error {
 	}
 	u.maintainer.contents, u.maintainer.surveyed = c, u.o.Now()
 	if !c.HasHead() {
-		return repository.WriteHead(ctx, u.o.Bucket, p.cluster, p.confirmed)
+		return markers, repository.WriteHead(ctx, u.o.Bucket, p.cluster, p.confirmed)
 	}
-	return nil
+	return markers, nil
 }
 
 // inTerm changes the progress, unless it is that of another term.
@@ -147,9 +188,14 @@ func (u *Uploader) inTerm(term uint64, change func(p *progress)) {
 	})
 }
 
-// firstNeeded returns the position of the oldest base that a restore to a time, or a later one, can need.
-func firstNeeded(c *repository.Contents, since time.Time) (first int) {
+// firstNeeded returns the position of the oldest base that a restore to a time, or a later one, can need. It returns -1 if no
+// complete base is that old.
+func firstNeeded(c *repository.Contents, since, now time.Time) int {
+	first := -1
 	for i, base := range c.Bases {
+		if base.Time.After(since) && !base.Time.After(now) {
+			break // a later base with an earlier time is from a wrong clock, as is a base from the future
+		}
 		if base.Err == nil && !base.Time.After(since) {
 			first = i
 		}
@@ -179,7 +225,6 @@ func (u *Uploader) describe(c *repository.Contents) {
 	if problems := c.Problems(); len(problems) > 0 {
 		st.Damage = problems[0]
 	}
-	st.Stored = c.Size()
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	st.Failures = u.status.Failures
@@ -191,6 +236,9 @@ func (u *Uploader) writeBase(ctx context.Context, p progress, ifChanged bool) er
 	m, node := &u.maintainer, u.o.Node
 	if !node.Catalog().CoversLog() {
 		return catalog.ErrIncomplete
+	}
+	if err := u.checkClaims(ctx, p.tenure); err != nil {
+		return err
 	}
 	began, appended := u.o.Now(), u.o.Log.Metrics().Bytes
 	snap, err := u.o.Log.Snapshot(core.BackupState)
@@ -216,12 +264,13 @@ func (u *Uploader) writeBase(ctx context.Context, p progress, ifChanged bool) er
 	base, sent, err := m.contents.WriteBase(ctx, source, repository.BaseOptions{
 		Transfer: u.transfer(u.o.Parallel/2, func(bytes int) { u.o.Pace(ctx, bytes) }),
 		Cluster:  p.cluster, Time: time.UnixMilli(high), Confirmed: p.confirmed.Index, IfChanged: ifChanged,
-		Confirm: func() error { return u.confirm(ctx, p.term) },
+		Confirm: func() error { return cmp.Or(u.checkClaims(ctx, p.tenure), u.confirm(ctx, p.term)) },
 	})
 	if err != nil {
 		return err
 	}
 	m.based, m.appended = began, appended
+	u.stored.Add(sent)
 	if sent > 0 || !ifChanged {
 		u.o.Logger.Info("uploaded a base", "bucket", u.o.Bucket.String(), "name", base.Name, "end_offset", base.End.Offset, "bytes", base.Size(), "new_bytes", sent)
 	}
@@ -236,7 +285,7 @@ func (u *Uploader) writeBase(ctx context.Context, p progress, ifChanged bool) er
 	})
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	u.status.NewestBase, u.status.Stored = base.Time, m.contents.Size()
+	u.status.NewestBase = base.Time
 	if u.status.OldestBase.IsZero() {
 		u.status.OldestBase = base.Time
 	}

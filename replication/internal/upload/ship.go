@@ -28,9 +28,6 @@ type shipper struct {
 	pacedUntil time.Duration // the upload in progress hurries from then on
 	head       storage.Place // that the last head of this term confirms
 	headTime   time.Duration // when it was written
-	// The bucket has ended at divergedAt, which the log never had. The log cannot show that any more after it has cleaned this index.
-	divergedAt storage.Place
-	diverged   error
 }
 
 // Ship uploads new entries if it is time to. flush makes it upload all committed entries and the head now, for a node that stops.
@@ -52,17 +49,22 @@ func (u *Uploader) Ship(ctx context.Context, flush bool) {
 
 // begin forgets what the uploader knew in its last term.
 func (u *Uploader) begin(term uint64) {
-	u.shipper = shipper{diverged: u.shipper.diverged, divergedAt: u.shipper.divergedAt}
+	u.shipper = shipper{}
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	u.progress = progress{term: term, shipped: u.o.Now(), gaps: u.progress.gaps}
+	u.progress = progress{tenure: tenure{term: term, writer: u.o.Random()}, shipped: u.o.Now(), gaps: u.progress.gaps}
 	u.status, u.failures = Status{Failures: u.status.Failures}, [kindsOfWork]error{}
 }
 
 func (u *Uploader) attempt(ctx context.Context, flush bool) {
 	var err error
-	if p := u.load(); !p.resumed {
-		flush, err = true, u.resume(ctx, p.term)
+	p := u.load()
+	switch {
+	case !p.resumed:
+		flush = true
+		err = u.resume(ctx)
+	case u.o.Now()-p.checkedAt >= checkIntervals*u.o.Interval:
+		err = u.checkClaims(ctx, p.tenure)
 	}
 	if err == nil {
 		err = u.ship(ctx, flush || u.shipper.failed)
@@ -70,94 +72,11 @@ func (u *Uploader) attempt(ctx context.Context, flush bool) {
 	u.report(ctx, shipping, err)
 	u.shipper.failed = err != nil
 	switch {
-	case isRefusal(err):
+	case isRefusal(err) && !p.resumed: // otherwise resume must soon save the conflict
 		u.shipper.retry = u.o.Now() + refusalIntervals*u.o.Interval
 	case err != nil:
 		u.shipper.retry = u.o.Now() + u.o.Interval/retriesPerInterval
 	}
-}
-
-// resume claims the bucket, and finds out where to continue.
-func (u *Uploader) resume(ctx context.Context, term uint64) error {
-	if err := u.confirm(ctx, term); err != nil {
-		return err
-	}
-	id, err := core.ReadIdentity(u.o.Log.State().Data)
-	if err != nil || id.Cluster == 0 {
-		return errors.Join(err, core.ErrNotLeader) // a new server has not saved its state yet
-	}
-	cluster := repository.Cluster(id.Cluster)
-	if err := repository.Claim(ctx, u.o.Bucket, cluster); err != nil {
-		return err
-	}
-	end, err := repository.Tail(ctx, u.o.Bucket, cluster)
-	if err != nil {
-		return err
-	}
-	continues, err := u.continues(ctx, term, end)
-	if err == nil && !continues { // an earlier leader may have completed a base, but not the head
-		end, continues, err = u.surveyEnd(ctx, term)
-	}
-	next := end
-	if err == nil && !continues {
-		next, err = u.o.Log.PlaceAfter(u.committed())
-	}
-	if err != nil {
-		return err
-	}
-	u.update(func(p *progress) {
-		p.resumed, p.cluster, p.next, p.confirmed, p.gap = true, cluster, next, end, 0
-		if !continues {
-			p.beginGap()
-		}
-	})
-	return nil
-}
-
-// continues reports whether pieces can follow the end of the bucket, which is zero if it has none.
-func (u *Uploader) continues(ctx context.Context, term uint64, end storage.Place) (bool, error) {
-	s := &u.shipper
-	if end.Index == 0 {
-		return false, nil
-	}
-	if end == s.divergedAt {
-		return false, s.diverged
-	}
-	if err := u.confirm(ctx, term); err != nil { // or else the end could be from a later leader
-		return false, err
-	}
-	has, err := u.has(end)
-	if errors.Is(err, ErrDiverged) {
-		s.diverged, s.divergedAt = err, end
-	}
-	return has, err
-}
-
-// surveyEnd returns the end of the oldest range that pieces can follow, because a base may be ahead of the pieces. If they cannot
-// follow the newest range, it returns the end of that range, or the zero place.
-func (u *Uploader) surveyEnd(ctx context.Context, term uint64) (end storage.Place, continues bool, err error) {
-	c, err := repository.Survey(ctx, u.o.Bucket, repository.Transfer{Parallel: u.concurrent(u.o.Parallel)})
-	if err != nil {
-		return end, false, err
-	}
-	end = endOf(c)
-	if continues, err = u.continues(ctx, term, end); !continues {
-		return end, false, err
-	}
-	for _, r := range c.Ranges() {
-		if has, _ := u.has(r.End); has {
-			return r.End, true, nil
-		}
-	}
-	return end, true, nil
-}
-
-func endOf(c *repository.Contents) storage.Place {
-	ranges := c.Ranges()
-	if len(ranges) == 0 {
-		return storage.Place{}
-	}
-	return ranges[len(ranges)-1].End
 }
 
 // ship uploads the committed entries if they are due, or if flush is set. It then writes the head if that is due.
@@ -186,6 +105,9 @@ func (u *Uploader) ship(ctx context.Context, flush bool) error {
 	headDue := flush || s.head.Index == 0 || now-s.pieceTime >= 2*pause || now-s.headTime >= headIntervals*u.o.Interval
 	if p.confirmed == s.head || !headDue {
 		return nil
+	}
+	if err := u.checkCurrentClaim(ctx, p.tenure); err != nil {
+		return err
 	}
 	if err := repository.WriteHead(ctx, u.o.Bucket, p.cluster, p.confirmed); err != nil {
 		return err
@@ -236,6 +158,9 @@ func (u *Uploader) skip(end uint64) error {
 // shipRound uploads up to count pieces at the same time.
 func (u *Uploader) shipRound(ctx context.Context, end uint64, count int) error {
 	p := u.load()
+	if err := u.checkCurrentClaim(ctx, p.tenure); err != nil {
+		return err
+	}
 	pace := func(bytes int) { // a burst would delay appends, but the interval comes first
 		if u.o.Now() < u.shipper.pacedUntil {
 			u.o.Pace(ctx, bytes)
@@ -266,6 +191,9 @@ func (u *Uploader) shipRound(ctx context.Context, end uint64, count int) error {
 	stored, err := repository.WritePieces(ctx, u.o.Bucket, uploads, u.transfer(count, pace))
 	if planted.Bug("failed piece counts") {
 		stored = len(uploads)
+	}
+	for _, piece := range uploads[:stored] {
+		u.stored.Add(piece.Entries.Size())
 	}
 	if stored > 0 {
 		u.update(func(p *progress) {

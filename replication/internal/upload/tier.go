@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -27,9 +26,11 @@ const (
 	// Records that wait until they fill an object take at most 1/waitingShare of the disk, unless objects would have less than minObjectBytes.
 	waitingShare   = 4
 	minObjectBytes = 1 << 20
+	// defaultManyObjects leaves four fifths of catalog.MaxObjects for full objects.
+	defaultManyObjects = catalog.MaxObjects / 5
 )
 
-var errManyObjects = fmt.Errorf("the cluster has %d objects, which is the maximum: shorten the retention of tiered topics, or raise their segment.bytes", catalog.MaxObjects)
+var errManyObjects = fmt.Errorf("the cluster has %d objects, which is the maximum: shorten the retention of tiered topics", catalog.MaxObjects)
 
 // TierOptions configure [Uploader.Tier]. Leaving is required.
 type TierOptions struct {
@@ -43,8 +44,9 @@ type TierOptions struct {
 	MinWait time.Duration
 	// ObjectBytes and BlockBytes are the sizes at which an object and a block are full. Default: 128 MiB and 256 KiB.
 	ObjectBytes, BlockBytes int
-	// FirstSerial should be random, so that a copy of the data directory cannot overwrite objects.
-	FirstSerial uint32
+	// ManyObjects is the number of objects from which on segment.ms and segment.bytes no longer make objects smaller, so that a topic with
+	// small objects cannot stop the tiering of all topics. Default: 100,000.
+	ManyObjects int
 }
 
 // TierStatus describes the leader's work for tiered topics.
@@ -66,14 +68,21 @@ type TierStatus struct {
 
 // tierer is the state of [Uploader.Tier].
 type tierer struct {
-	term, serial uint64
-	backlogs     map[uint32]*backlog // by partition
-	turns        uint64              // number of uploads that have begun
-	swept        uint64              // progress.surveys at the last sweep
-	listed       bool
-	absent       []catalog.Object // that the last sweep has not found in the bucket, and that a former one may have
-	missing      []error          // for the other objects that it has not found
-	retry        [kindsOfWork]time.Duration
+	tenure
+	round    round
+	backlogs map[uint32]*backlog // by partition
+	turns    uint64              // number of uploads that have begun
+	swept    uint64              // progress.surveys at the last sweep
+	listed   bool
+	absent   []catalog.Object // that the last sweep has not found in the bucket, and that a former one may have
+	missing  []error          // for the other objects that it has not found
+	retry    [kindsOfWork]time.Duration
+	markers  repository.DamageMarkers // at the last sweep
+
+	// shared says that a majority has seen a claim of this term. The leader has waited for awaitedClaim since awaitedSince.
+	shared       bool
+	awaitedClaim repository.Claim
+	awaitedSince time.Duration
 }
 
 // backlog has the batches of a partition that may leave the disks.
@@ -88,23 +97,31 @@ type backlog struct {
 	turn      uint64 // of its last upload
 }
 
-// Tier uploads the objects that are due, copies some from a former bucket, and deletes unneeded ones after each survey. It reports whether
-// there may be more to do at once.
+// Tier uploads the objects that are due, copies some from a former bucket, and deletes unneeded ones after each survey. On a follower,
+// it checks that the node sees the leader's bucket. It reports whether there may be more to do at once. Also call it after core.Output.ClaimsChanged.
 func (u *Uploader) Tier(ctx context.Context) (more bool) {
 	t, p := &u.tierer, u.load()
+	if u.o.Node.Term() == 0 {
+		u.follow(ctx)
+		return false
+	}
+	u.follower = follower{}
 	if !p.resumed || p.term != u.o.Node.Term() {
 		return false
 	}
 	if t.term != p.term {
-		*t = tierer{term: p.term, serial: uint64(u.o.Tier.FirstSerial)}
+		*t = tierer{tenure: p.tenure}
 	}
 	attempt := func(work int, do func(context.Context) (bool, error)) {
-		if u.o.Now() < t.retry[work] {
+		if u.o.Now() < t.retry[work] || !u.load().resumed {
 			return
 		}
 		again, err := do(ctx)
 		if u.report(ctx, work, err); err != nil {
 			t.retry[work] = u.o.Now() + u.o.Interval/retriesPerInterval
+		}
+		if err != nil && work == sweeping { // each attempt lists all objects
+			t.retry[work] = u.o.Now() + u.o.Interval
 		}
 		more = more || again && err == nil
 	}
@@ -131,11 +148,11 @@ func (u *Uploader) describeTier() {
 	u.inTerm(t.term, func(p *progress) { p.tier, p.tierDue = st, oldest })
 }
 
-// move uploads one object for some of the partitions that are due, and reports whether there were any.
+// move uploads one object for some of the partitions that are due, and records these. It reports whether it has recorded any.
 func (u *Uploader) move(ctx context.Context) (bool, error) {
 	t, topics := &u.tierer, u.o.Node.Catalog()
 	if !topics.AnyPolicy(func(p catalog.Policy) bool { return p.Tiering.Uploads }) {
-		t.backlogs = nil
+		t.backlogs, t.round = nil, round{}
 		return false, nil
 	}
 	now, _ := u.o.Node.Clocks(ctx)
@@ -143,18 +160,45 @@ func (u *Uploader) move(ctx context.Context) (bool, error) {
 		return false, nil
 	}
 	due, err := u.findDue(now)
-	if len(due) > 0 && topics.ObjectCount() >= catalog.MaxObjects {
-		return false, errManyObjects
+	if len(due) > 0 && len(t.round.objects) == 0 {
+		err = cmp.Or(u.uploadRound(ctx, due), err)
+	}
+	if len(t.round.objects) == 0 {
+		return false, err
+	}
+	recorded, recordErr := u.recordRound(ctx)
+	return recorded, cmp.Or(recordErr, err)
+}
+
+// uploadRound uploads one object for each of the first backlogs, and adds the objects to the round.
+func (u *Uploader) uploadRound(ctx context.Context, due []*backlog) error {
+	t := &u.tierer
+	if u.o.Node.Catalog().ObjectCount() >= catalog.MaxObjects {
+		return errManyObjects
+	}
+	if err := u.checkCurrentClaim(ctx, t.tenure); err != nil {
+		return err
 	}
 	due = due[:min(len(due), u.o.Parallel)]
 	ids := make([]repository.TieredID, len(due))
 	for i, b := range due {
-		t.serial, t.turns = t.serial+1, t.turns+1
-		ids[i], b.turn = repository.TieredID{Partition: b.partition, First: b.from, Term: t.term, Serial: t.serial}, t.turns
+		t.turns++
+		b.turn = t.turns
+		// The serial is random, so that a copy of this server cannot overwrite the object.
+		ids[i] = repository.TieredID{Partition: b.partition, First: b.from, Term: t.term, Serial: u.o.Random() >> 32}
 	}
 	u.describeTier() // an upload can take long
-	errs := u.each(len(due), func(i int) error { return u.moveObject(ctx, ids[i], due[i]) })
-	return len(due) > 0, cmp.Or(append(errs, err)...)
+	objects := make([]*catalog.Object, len(due))
+	errs := u.each(len(due), func(i int) (err error) {
+		objects[i], err = u.uploadObject(ctx, ids[i], due[i])
+		return err
+	})
+	for _, o := range objects {
+		if o != nil {
+			t.round.objects = append(t.round.objects, *o)
+		}
+	}
+	return cmp.Or(errs...)
 }
 
 // each makes n calls at the same time, and returns their errors.
@@ -219,8 +263,11 @@ func (u *Uploader) measure(b *backlog, end uint64, size int64) error {
 		b.end, b.bytes = end, b.bytes+bytes
 	}
 	b.size = min(size, policy.Tiering.ObjectBytes)
-	full := b.bytes >= b.size
 	waited := (u.o.Now() - b.since).Milliseconds() >= max(policy.SegmentMillis, u.o.Tier.MinWait.Milliseconds())
+	if topics.ObjectCount() >= u.o.Tier.ManyObjects {
+		b.size, waited = size, false
+	}
+	full := b.bytes >= b.size
 	if !b.due {
 		b.dueSince = u.o.Now()
 	}
@@ -228,16 +275,16 @@ func (u *Uploader) measure(b *backlog, end uint64, size int64) error {
 	return nil
 }
 
-// moveObject uploads the first batches of a backlog, and records their object.
-func (u *Uploader) moveObject(ctx context.Context, id repository.TieredID, b *backlog) error {
+// uploadObject uploads the first batches of a backlog. It returns nil if the backlog needs no object.
+func (u *Uploader) uploadObject(ctx context.Context, id repository.TieredID, b *backlog) (*catalog.Object, error) {
 	source := repository.TieredSource{TieredID: id, Batches: u.batches(ctx, id.Term, b), BlockBytes: u.o.Tier.BlockBytes}
 	tiered, err := repository.WriteTiered(ctx, u.o.Bucket, source, u.transfer(1, func(int) {}))
 	if errors.Is(err, repository.ErrNoBatch) { // all are aborted
 		b.bytes, b.since, b.due = 0, u.o.Now(), false
-		return nil
+		return nil, nil
 	}
 	if errors.Is(err, catalog.ErrUnknown) { // its topic was deleted
-		return nil
+		return nil, nil
 	}
 	o := catalog.Object{Tiered: tiered}
 	if planted.Bug("failed object counts") {
@@ -246,25 +293,16 @@ func (u *Uploader) moveObject(ctx context.Context, id repository.TieredID, b *ba
 		}
 	}
 	if err != nil {
-		// The bucket may store each attempt. The next sweep deletes what this request leaves.
+		// The bucket may store each attempt. A later sweep deletes what this request leaves.
 		_ = repository.DeleteTiered(ctx, u.o.Bucket, []repository.TieredID{id})
-		return err
+		return nil, err
 	}
+	u.stored.Add(o.Size)
 	o.Index, err = u.o.Log.FindEntry(o.GlobalEnd - 1)
-	if err == nil {
-		err = u.o.Node.Append(ctx, core.NewObject(o))
-	}
-	if errors.Is(err, catalog.ErrOrphan) {
-		return nil // a client has changed the topic
-	}
 	if err != nil {
-		return err
+		return nil, err
 	}
-	b.from, b.bytes, b.since = o.End, max(b.bytes-o.Size, 0), u.o.Now()
-	if o.Size < b.size || b.bytes < b.size { // the count may include aborted batches, or lack the overhead of the object
-		b.end, b.bytes, b.due = o.End, 0, false
-	}
-	return nil
+	return &o, nil
 }
 
 // batches yields the committed batches of a backlog until they fill an object.
@@ -290,84 +328,4 @@ func (u *Uploader) batches(ctx context.Context, term uint64, b *backlog) iter.Se
 			}
 		}
 	}
-}
-
-// sweep deletes the objects that no restore needs, and finds the live ones that the bucket lacks. It does so once after each survey.
-func (u *Uploader) sweep(ctx context.Context, p progress) error {
-	t, topics := &u.tierer, u.o.Node.Catalog()
-	if t.swept == p.surveys {
-		return nil
-	}
-	listed, err := repository.ListTiered(ctx, u.o.Bucket)
-	if err != nil {
-		return err
-	}
-	if err := u.findAbsent(listed); err != nil {
-		return err
-	}
-	ids := slices.SortedFunc(maps.Keys(listed), repository.TieredID.Compare)
-	ids = slices.DeleteFunc(ids, func(id repository.TieredID) bool { return id.Term > t.term })
-	unknown, err := topics.Unknown(ids, 0)
-	if err == nil && (len(unknown) > 0 || topics.NeedsSweep(p.oldest)) {
-		// After this entry, no earlier request can still record an object.
-		entry := core.NewSweep(p.oldest)
-		if err = u.o.Node.Append(ctx, entry); err == nil {
-			unknown, err = topics.Unknown(ids, entry.Index)
-		}
-	}
-	if err == nil && len(unknown) > 0 {
-		err = repository.DeleteTiered(ctx, u.o.Bucket, unknown)
-	}
-	if err == nil {
-		t.swept = p.surveys
-	}
-	return err
-}
-
-// findAbsent finds the live objects that a listing lacks.
-func (u *Uploader) findAbsent(listed repository.TieredSizes) error {
-	t := &u.tierer
-	all, err := u.o.Node.Catalog().AllObjects()
-	if err != nil {
-		return err
-	}
-	t.listed, t.absent, t.missing = true, nil, nil
-	for _, objects := range all {
-		for _, o := range objects {
-			if err := listed.Check(&o.Tiered); err != nil && len(u.o.Former) > 0 {
-				t.absent = append(t.absent, o)
-			} else if err != nil {
-				u.noteMissing(&o, err)
-			}
-		}
-	}
-	return nil
-}
-
-func (u *Uploader) noteMissing(o *catalog.Object, err error) {
-	err = fmt.Errorf("%s: %w", u.o.Node.Catalog().Describe(o), err)
-	if len(u.tierer.missing) == 0 {
-		u.o.Logger.Error("the bucket lacks tiered records", "bucket", u.o.Bucket.String(), "err", err)
-	}
-	u.tierer.missing = append(u.tierer.missing, err)
-}
-
-// copyAbsent copies some objects from the former buckets, and reports whether others remain.
-func (u *Uploader) copyAbsent(ctx context.Context) (bool, error) {
-	t := &u.tierer
-	next := t.absent[:min(len(t.absent), u.o.Parallel)]
-	errs := u.each(len(next), func(i int) error {
-		pace := func(bytes int) { u.o.Tier.Pace(ctx, bytes) }
-		return repository.CopyTiered(ctx, repository.Either(u.o.Former...), u.o.Bucket, &next[i].Tiered, u.transfer(1, pace))
-	})
-	t.absent = t.absent[len(next):]
-	var failed error
-	for i, err := range errs {
-		if errors.Is(err, repository.ErrMissing) || errors.Is(err, repository.ErrChanged) {
-			u.noteMissing(&next[i], err)
-		} else if err != nil {
-			t.absent, failed = append(t.absent, next[i]), err
-		}
-	}
-	return len(t.absent) > 0, failed
 }

@@ -1,8 +1,8 @@
 // Package upload keeps a continuous backup of the log in a bucket, and moves tiered records there, while its node leads. BUCKET.md and
 // TIERING.md in package replication have the design.
 //
-// An [Uploader] gets its time from Options.Now, so the simulator can run it. Its owner calls [Uploader.Ship], [Uploader.Maintain] and
-// [Uploader.Tier] many times within each interval, on one goroutine each. They wait for the bucket.
+// An [Uploader] gets its time from Options.Now, so the simulator can run it. Its owner calls [Uploader.Ship], [Uploader.Maintain],
+// [Uploader.Tier] and [Uploader.Scrub] many times within each interval, on one goroutine each. They wait for the bucket.
 package upload
 
 import (
@@ -27,8 +27,9 @@ import (
 
 // Defaults of [Config].
 const (
-	DefaultInterval = 15 * time.Second
-	DefaultKeep     = 7 * 24 * time.Hour
+	DefaultInterval      = 15 * time.Second
+	DefaultKeep          = 7 * 24 * time.Hour
+	DefaultScrubInterval = 30 * 24 * time.Hour
 )
 
 const (
@@ -38,9 +39,6 @@ const (
 	MaxPieceBytes = 64 << 20
 )
 
-// ErrDiverged says that the bucket has entries that the cluster's log lacks.
-var ErrDiverged = errors.New("the bucket has another history of this cluster")
-
 // Config says where a backup is, and how it is kept.
 type Config struct {
 	Bucket bucket.Bucket
@@ -48,6 +46,8 @@ type Config struct {
 	Interval time.Duration
 	// Keep is how far back a restore can go. Default: DefaultKeep.
 	Keep time.Duration
+	// ScrubInterval is the time within which the leader reads each object, to find damage. Negative: never. Default: DefaultScrubInterval.
+	ScrubInterval time.Duration
 	// Former are buckets from which the tiered objects come that Bucket lacks. They never change.
 	Former []bucket.Bucket
 }
@@ -62,9 +62,11 @@ type Node interface {
 	Damaged(*storage.CorruptionError)
 	Partitions() partition.Reader
 	Append(ctx context.Context, a *core.Append) error
+	SawClaim(ctx context.Context, serial uint64)
+	MajoritySawClaim(ctx context.Context, serial uint64) bool
 }
 
-// Options configure an [Uploader]. Bucket, Log, Node, Now and Logger are required.
+// Options configure an [Uploader]. Bucket, Log, Node, Now, Random and Logger are required.
 type Options struct {
 	Config
 	Log *storage.Log
@@ -73,6 +75,9 @@ type Options struct {
 	Node     Node
 	// Now returns the time of a clock that never jumps.
 	Now func() time.Duration
+	// Random returns a random number, which tells this leader from a copy of it. It should come from the kernel, so that it also differs
+	// in the clone of a running virtual machine.
+	Random func() uint64
 	// Parallel is the number of pieces, and of tiered objects, that are uploaded at a time. A base uploads half as many segments. Default: 1.
 	Parallel int
 	// Serial makes the requests of parallel uploads one after the other, without goroutines. It is for simulations.
@@ -85,7 +90,7 @@ type Options struct {
 	Logger *slog.Logger
 }
 
-// Uploader uploads one node's log. Its methods may be called concurrently, but only one call each of Ship, Maintain and Tier at a time.
+// Uploader uploads one node's log. Its methods may be called concurrently, but only one call each of Ship, Maintain, Tier and Scrub at a time.
 type Uploader struct {
 	o Options
 
@@ -95,19 +100,21 @@ type Uploader struct {
 	failures [kindsOfWork]error
 	snapshot *storage.Snapshot // of the base that is being uploaded; may be nil
 
-	sent atomic.Int64
+	sent, scrubbed, stored atomic.Int64 // in bytes: see Status
 
 	shipper    shipper    // belongs to Ship
 	maintainer maintainer // belongs to Maintain
 	tierer     tierer     // belongs to Tier
+	follower   follower   // belongs to Tier
+	scrubber   scrubber   // belongs to Scrub
 }
 
 // progress says how far the log is in the bucket.
 type progress struct {
-	// term is the term in which the node leads, or 0. resumed says that the uploader knows its cluster, and where to continue.
-	term    uint64
-	resumed bool
-	cluster repository.Cluster
+	tenure
+	// resumed says that the bucket belongs to this history, and that the uploader knows where to continue. The claims were last listed at checkedAt.
+	resumed   bool
+	checkedAt time.Duration
 	// Pieces have the entries up to next. All entries that were committed at the time shipped come before it.
 	next    storage.Place
 	shipped time.Duration
@@ -117,11 +124,21 @@ type progress struct {
 	gap       uint64
 	gapSince  time.Duration
 	gaps      uint64 // the last value of gap
-	// surveys counts the surveys that have found the bucket to be the cluster's. Since the last one, no restore can end before index oldest.
-	surveys, oldest uint64
+	// surveys counts the surveys that have found the bucket to be the cluster's. The last one has set window, and scrubList, which is nil
+	// once the scrub has taken it. To ask for a survey before its time, increment wantedSurveys.
+	surveys, wantedSurveys uint64
+	window                 restoreWindow
+	scrubList              *scrubList
+	firstRestorable        uint64 // the index at which the oldest base ended then, or 0
 	// tier lacks Lag and Err. tierDue is the time from which on the lag counts, or nil.
 	tier    TierStatus
 	tierDue *time.Duration
+}
+
+// restoreWindow is the part of the history that the bucket must keep. It is zero while nothing may be deleted.
+type restoreWindow struct {
+	since  time.Time // Config.Keep ago
+	oldest uint64    // no restore can end before this index
 }
 
 // beginGap notes that the next pieces cannot be restored until there is a new base.
@@ -140,6 +157,8 @@ func (p *progress) beginGap() {
 const (
 	shipping = iota
 	maintaining
+	scrubbing
+	following
 	moving
 	sweeping
 	copying
@@ -149,6 +168,8 @@ const (
 // New returns an uploader.
 func New(o Options) *Uploader {
 	o.Interval, o.Keep = cmp.Or(o.Interval, DefaultInterval), cmp.Or(o.Keep, DefaultKeep)
+	o.ScrubInterval = cmp.Or(o.ScrubInterval, DefaultScrubInterval)
+	o.Tier.ManyObjects = cmp.Or(o.Tier.ManyObjects, defaultManyObjects)
 	o.Parallel, o.PieceBytes = max(o.Parallel, 1), cmp.Or(o.PieceBytes, MaxPieceBytes)
 	if o.Pace == nil {
 		o.Pace = func(context.Context, int) {}
@@ -170,10 +191,12 @@ func (u *Uploader) Period() time.Duration {
 
 // Status describes the upload.
 type Status struct {
-	// Sent counts the uploaded bytes, and Failures the failed attempts, since the start of the node.
-	Sent     int64
-	Failures uint64
-	// Leading says that this node uploads. Otherwise the other fields are zero.
+	// Sent counts the uploaded bytes, Scrubbed the bytes that the scrub has read, and Failures the failed attempts, since the start of the node.
+	Sent, Scrubbed int64
+	Failures       uint64
+	// FollowerErr says why a follower has not found the current claim in its bucket. It may be ErrDifferentBuckets.
+	FollowerErr error
+	// Leading says that this node uploads. Otherwise the later fields are zero.
 	Leading bool
 	// Lag is an upper bound for the age of the oldest committed entry that cannot be restored, or 0. It counts at most from the election.
 	Lag time.Duration
@@ -183,12 +206,13 @@ type Status struct {
 	NeedsBase bool
 	// HoldsCleaning says that a late upload keeps the members from cleaning. HoldsRemoved says that a base keeps removed files on the disk.
 	HoldsCleaning, HoldsRemoved bool
-	// Err is the error of the last attempt to upload pieces, or else to maintain the bases.
+	// Err is the error of the last attempt to upload pieces, or else to maintain the bases, or to scrub.
 	Err error
-	// Refused says that Err lasts until an operator acts: the bucket has another cluster, history or version.
+	// Refused says that Err lasts until an operator acts: this is the wrong bucket, or it has another cluster, history or version.
 	Refused bool
 
-	// OldestBase and NewestBase are times of bases; zero if none is known. Stored is the size of all objects at the last survey, in bytes.
+	// OldestBase and NewestBase are times of bases; zero if none is known. Stored is the size of all objects, in bytes: what the
+	// last survey has found, and what this leader has uploaded since.
 	OldestBase, NewestBase time.Time
 	Stored                 int64
 	// Damage is the first problem that the last survey has found in the bucket.
@@ -197,16 +221,23 @@ type Status struct {
 	Tier TierStatus
 }
 
+// BucketsDiffer reports whether this node does not see the cluster's bucket, or leads nodes of which no majority does.
+func (s *Status) BucketsDiffer() bool {
+	return errors.Is(s.FollowerErr, ErrDifferentBuckets) || errors.Is(s.Err, ErrWrongBucket) || errors.Is(s.Tier.Err, ErrUnconfirmed)
+}
+
 // Status returns the present status. It does not wait for the bucket.
 func (u *Uploader) Status() Status {
 	u.mu.Lock()
-	p, st, snapshot, err := u.progress, u.status, u.snapshot, cmp.Or(u.failures[shipping], u.failures[maintaining])
+	p, st, snapshot, err := u.progress, u.status, u.snapshot, cmp.Or(u.failures[:following]...)
+	followerErr := u.failures[following]
 	p.tier.Err = cmp.Or(u.failures[moving:]...)
 	u.mu.Unlock()
-	st.Sent = u.sent.Load()
+	st.Sent, st.Scrubbed, st.Stored = u.sent.Load(), u.scrubbed.Load(), u.stored.Load()
 	if u.o.Node.Term() == 0 {
-		return Status{Sent: st.Sent, Failures: st.Failures}
+		return Status{Sent: st.Sent, Scrubbed: st.Scrubbed, Failures: st.Failures, FollowerErr: followerErr}
 	}
+	err = cmp.Or(conflictErrors[u.bucketState().Conflict], err) // also while the bucket is down
 	st.Leading, st.Confirmed, st.NeedsBase, st.Err = true, p.confirmed, p.gap != 0, err
 	st.Refused, st.Tier = isRefusal(err), p.tier
 	if p.tierDue != nil {
@@ -275,20 +306,6 @@ func (u *Uploader) confirm(ctx context.Context, term uint64) error {
 	return nil
 }
 
-// has reports whether the log can continue after a place of the bucket. The node must have confirmed since it read the place. The error wraps
-// ErrDiverged if the log has never had the place.
-func (u *Uploader) has(p storage.Place) (bool, error) {
-	own, err := u.o.Log.PlaceAfter(p.Index)
-	switch ahead := p.Index > u.committed(); {
-	case ahead || err == nil && own != p:
-		return false, fmt.Errorf("%w: it ends at global offset %d, with entries that the log has lost or never had; restore it, or choose another prefix, with this one in --former-bucket if topics are tiered",
-			ErrDiverged, p.Offset)
-	case errors.Is(err, storage.ErrNoEntry):
-		return false, nil
-	}
-	return err == nil, err
-}
-
 // concurrent returns how many of count parallel requests may be in flight.
 func (u *Uploader) concurrent(count int) int {
 	if u.o.Serial {
@@ -306,13 +323,16 @@ func (u *Uploader) transfer(parallel int, pace func(bytes int)) repository.Trans
 
 // isRefusal reports whether an error lasts until an operator acts.
 func isRefusal(err error) bool {
-	return errors.Is(err, ErrDiverged) || errors.Is(err, repository.ErrForeign) || errors.Is(err, storage.ErrVersion)
+	return errors.Is(err, ErrConflict) || errors.Is(err, ErrWrongBucket) || errors.Is(err, repository.ErrForeign) || errors.Is(err, storage.ErrVersion)
 }
 
 // report records the result of an attempt, and logs the beginning and the end of a series of failures.
 func (u *Uploader) report(ctx context.Context, work int, err error) {
 	if ctx.Err() != nil || errors.Is(err, core.ErrNotLeader) {
 		return
+	}
+	if work != shipping && isRefusal(err) && !u.load().resumed {
+		return // Ship reports the refusal, and its end
 	}
 	if damage := storage.DamageIn(err); damage != nil {
 		u.o.Node.Damaged(damage)
@@ -325,11 +345,12 @@ func (u *Uploader) report(ctx context.Context, work int, err error) {
 	}
 	u.mu.Unlock()
 	what := [...]string{
-		shipping: "upload the log to", maintaining: "maintain the bases in",
+		shipping: "upload the log to", maintaining: "maintain the bases in", scrubbing: "scrub", following: "find the leader's objects in",
 		moving: "move tiered records to", sweeping: "delete tiered objects in", copying: "copy tiered objects to",
 	}[work]
+	needsOperator := isRefusal(err) || errors.Is(err, ErrDifferentBuckets) || errors.Is(err, ErrUnconfirmed)
 	switch {
-	case err != nil && (earlier == nil || isRefusal(err) != isRefusal(earlier)):
+	case err != nil && earlier == nil, needsOperator && err.Error() != earlier.Error():
 		u.o.Logger.Warn("cannot "+what+" the bucket", "bucket", u.o.Bucket.String(), "err", err)
 	case err == nil && earlier != nil:
 		u.o.Logger.Info("can "+what+" the bucket again", "bucket", u.o.Bucket.String())

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"time"
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
@@ -156,6 +157,18 @@ func (c *Caller) AddNode(m wire.AddNodeRequest) (wire.AddNodeResponse, error) {
 	})
 	c.broker.LogChange(c.Origin(), err, "node added or replaced", "node", m.Node, "address", m.Address)
 	return wire.AddNodeResponse{}, err
+}
+
+// claimTimeout limits ClaimBucket, which may have to list all objects of a slow bucket.
+const claimTimeout = 10 * time.Minute
+
+// ClaimBucket ends the leader's refusal of its bucket: see replication.Node.ClaimBucket.
+func (c *Caller) ClaimBucket(m wire.ClaimBucketRequest) (wire.ClaimBucketResponse, error) {
+	ctx, cancel := context.WithTimeout(c.broker.Limits.Stopping, claimTimeout)
+	defer cancel()
+	err := c.changeCluster(func(context.Context) error { return c.broker.Node.ClaimBucket(ctx, m.AcceptLoss) })
+	c.broker.LogChange(c.Origin(), err, "bucket claimed", "accept_loss", m.AcceptLoss)
+	return wire.ClaimBucketResponse{}, err
 }
 
 // RaiseLevel raises the cluster's format level.

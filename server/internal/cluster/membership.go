@@ -30,7 +30,9 @@ func (c *Cluster) Change(ctx context.Context, do func(context.Context) error) er
 		return nil
 	case errors.Is(err, core.ErrNotLeader):
 		return cmp.Or(c.CheckLeader(), error(c.NotLeader(c.o.Self)))
-	case !errors.Is(err, core.ErrChanging) && (errors.Is(err, replication.ErrStopped) || ctx.Err() != nil):
+	case errors.Is(err, core.ErrChanging), errors.Is(err, replication.ErrClaimRefused): // the reason counts, even if it comes late
+		return fault.New(fault.ChangeRefused, "%v", err)
+	case errors.Is(err, replication.ErrStopped), ctx.Err() != nil:
 		return ErrUnavailable
 	default:
 		return fault.New(fault.ChangeRefused, "%v", err)

@@ -55,6 +55,7 @@ var requests = [256]request{
 	wire.TypeRemoveRequest:          {onAnyNode, onLog(reply((*broker.Caller).RemoveNodes))},
 	wire.TypeAddNodeRequest:         {onAnyNode, onLog(reply((*broker.Caller).AddNode))},
 	wire.TypeRaiseLevelRequest:      {onAnyNode, onLog(reply((*broker.Caller).RaiseLevel))},
+	wire.TypeClaimBucketRequest:     {onAnyNode, onLog(reply((*broker.Caller).ClaimBucket))},
 	wire.TypeSnapshotRequest:        {onAnyNode, onLog((*session).snapshot)},
 	wire.TypeSnapshotReadRequest:    {onAnyNode, onLog((*session).readSnapshot)},
 	wire.TypePeerHello:              {beforeLogin, (*session).refusePeer},

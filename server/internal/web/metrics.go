@@ -176,6 +176,10 @@ func (s *state) collectPlain(out chan<- prometheus.Metric) {
 	gauge("zue_bucket_interval_seconds", "The server's --bucket-interval. Only servers with --bucket have the metrics of the bucket.", b.IntervalSeconds)
 	total("zue_bucket_sent_bytes_total", "Bytes that this server has uploaded to the bucket.", float64(b.SentBytes))
 	total("zue_bucket_failures_total", "Failed attempts to upload to the bucket, or to delete its old objects.", float64(b.Failures))
+	total("zue_bucket_scrubbed_bytes_total", "Bytes of the bucket that this server has read in order to find damage.", float64(b.ScrubbedBytes))
+	gauge("zue_bucket_differs", "1 if this node does not see the cluster's bucket, or leads nodes of which no majority does.", truth(b.Differs))
+	gauge("zue_tier_kept_objects", "Tiered objects that readers or restores need.", float64(b.Tier.KeptObjects))
+	gauge("zue_tier_max_objects", "The number of kept objects at which tiering stops.", float64(b.Tier.MaxObjects))
 	gauge("zue_tier_objects", "Objects in the bucket that have the records of tiered topics.", float64(b.Tier.Objects))
 	gauge("zue_tier_bytes", "Size of the tiered objects.", float64(b.Tier.Bytes))
 	total("zue_tier_read_bytes_total", "Bytes of tiered objects that this server has downloaded for readers.", float64(b.Tier.ReadBytes))
@@ -185,16 +189,17 @@ func (s *state) collectPlain(out chan<- prometheus.Metric) {
 	}
 	gauge("zue_bucket_lag_seconds", "Age of the oldest acknowledged change that a restore would lack, or 0; only on the leader. It counts at most from the election.", b.LagSeconds)
 	gauge("zue_bucket_failing", "1 if the last attempt to upload or to delete has failed; only on the leader.", truth(b.Problem != ""))
+	gauge("zue_bucket_refused", "1 if the leader uploads nothing, because it is the wrong bucket or another server uses it; only on the leader.", truth(b.Refused))
 	gauge("zue_bucket_needs_base", "1 if the lag ends only when a new base is complete; only on the leader.", truth(b.NeedsBase))
-	gauge("zue_bucket_damaged", "1 if the last listing of the bucket has shown a missing or damaged object; only on the leader.", truth(b.Damage != ""))
+	gauge("zue_bucket_damaged", "1 if the last listing of the bucket, or the scrub, has shown a missing or damaged object; only on the leader.", truth(b.Damage != ""))
 	gauge("zue_tier_backlog_bytes", "Bytes that have outlived their local retention, and are not in an object yet; only on the leader.", float64(b.Tier.BacklogBytes))
 	gauge("zue_tier_lag_seconds", "How long a partition has had an upload due, without a break; only on the leader.", b.Tier.LagSeconds)
 	gauge("zue_tier_failing", "1 if the last attempt to upload, copy or delete tiered objects has failed; only on the leader.", truth(b.Tier.Problem != ""))
 	gauge("zue_tier_copying_objects", "Objects that are left to copy from a former bucket; only on the leader.", float64(b.Tier.Copying))
-	gauge("zue_tier_missing_objects", "Tiered objects that no bucket had at the last listing; only on the leader.", float64(b.Tier.Missing))
+	gauge("zue_tier_missing_objects", "Tiered objects that are missing or damaged; only on the leader.", float64(b.Tier.Missing))
 	if b.NewestBase != 0 {
 		gauge("zue_bucket_newest_base_timestamp_seconds", "Unix time of the newest base; only on a leader that knows a base.", float64(b.NewestBase)/1000)
-		gauge("zue_bucket_stored_bytes", "Size of the bucket's objects at the last listing or base; only on a leader that knows a base.", float64(b.StoredBytes))
+		gauge("zue_bucket_stored_bytes", "Size of the bucket's objects; only on a leader that knows a base.", float64(b.StoredBytes))
 	}
 }
 

@@ -112,7 +112,7 @@ func (s *Server) warmUp() error {
 		return err
 	}
 	_, err := repository.Survey(ctx, b, repository.Transfer{})
-	return cmp.Or(err, repository.Claim(ctx, b, 1), repository.CheckAccess(ctx, b))
+	return cmp.Or(err, repository.Acquire(ctx, b, 1), repository.CheckAccess(ctx, b))
 }
 
 // Location returns the location of a prefix.

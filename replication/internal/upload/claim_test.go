@@ -1,0 +1,253 @@
+package upload
+
+import (
+	"maps"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/repository"
+)
+
+func TestObjectWaitsForMajority(t *testing.T) {
+	s := newServer(t)
+	s.outvoted = true
+	s.appendRecord()
+	s.run(10 * day)
+	require.ErrorIs(t, s.Status().Tier.Err, ErrUnconfirmed)
+	require.Zero(t, s.tieredEnd())
+	require.Len(t, s.bucket.keys("tier/"), 1, "the object is neither uploaded again nor deleted")
+	s.outvoted = false
+	s.tierRecord()
+}
+
+func TestCopyFromFormerBucketWaitsForMajority(t *testing.T) {
+	s := startTiered(t)
+	s.moveToNewPrefix()
+	s.outvoted = true
+	s.settle()
+	require.Equal(t, 1, s.Status().Tier.Copying)
+	s.outvoted = false
+	s.settle()
+	require.Zero(t, s.Status().Tier.Copying)
+	require.Len(t, s.bucket.keys("tier/"), 1)
+}
+
+func TestUnmountedBucket(t *testing.T) {
+	for name, prepare := range map[string]func(*server){
+		"while the server runs": func(*server) {},
+		"at a restart":          (*server).restart,
+		"after a move, with --former-bucket still set": func(s *server) {
+			s.moveToNewPrefix()
+			s.tierRecord()
+			s.restart()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := startTiered(t)
+			prepare(s)
+			mount := s.bucket.unmount()
+			s.appendRecord()
+			s.Tier(t.Context())
+			s.Ship(t.Context(), true)
+			s.requireRefusal(ErrWrongBucket)
+			require.Empty(t, s.bucket.objects)
+			mount()
+			s.tierRecord()
+		})
+	}
+}
+
+// The object goes to the mount point, and is read back from there.
+func TestBucketUnmountedDuringOneUpload(t *testing.T) {
+	s := startTiered(t)
+	var mount func()
+	s.bucket.before = func(request string) error {
+		if strings.HasPrefix(request, "put tier/") {
+			mount = s.bucket.unmount()
+		}
+		if mount != nil && strings.HasPrefix(request, "list writer/") {
+			mount()
+			s.bucket.before = nil
+		}
+		return nil
+	}
+	s.tierRecord()
+	require.Len(t, s.bucket.keys("tier/"), 2)
+}
+
+func TestAcceptedLoss(t *testing.T) {
+	s := startTiered(t)
+	s.bucket.unmount()
+	require.ErrorIs(t, s.Claim(t.Context(), false), ErrLosesRecords)
+	require.Empty(t, s.bucket.objects)
+	require.NoError(t, s.Claim(t.Context(), true))
+	s.tierRecord()
+	require.Equal(t, 1, s.Status().Tier.Missing)
+}
+
+func TestOutdatedCopyOfBucket(t *testing.T) {
+	s := startTiered(t)
+	outdated := maps.Clone(s.bucket.objects)
+	s.tierRecord()
+	s.bucket.objects = outdated
+	s.requireRefusal(ErrWrongBucket)
+}
+
+func TestClone(t *testing.T) {
+	for name, advance := range map[string]func(original *server){
+		"of a stopped server": func(s *server) { s.restart(); s.tierRecord() },
+		"of a running server": (*server).tierRecord,
+		"of a server that only archives": func(s *server) {
+			s.appendRecord()
+			s.Ship(t.Context(), true)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			original := startTiered(t)
+			clone := original.clone()
+			advance(original)
+			clone.trimAll() // the original still needs these objects
+			clone.requireRefusal(errSuperseded)
+			original.requireRefusal(errContested)
+
+			require.ErrorIs(t, clone.Claim(t.Context(), true), ErrConflict)
+			clone.moveToNewPrefix()
+			clone.requireRefusal(ErrConflict)
+			for _, s := range []*server{clone, original} {
+				require.NoError(t, s.Claim(t.Context(), false))
+				s.tierRecord()
+			}
+		})
+	}
+}
+
+// Nothing tells an up-to-date copy from the original, so the one that starts first keeps the prefix.
+func TestCloneStartsFirst(t *testing.T) {
+	original := startTiered(t)
+	clone := original.clone()
+	clone.tierRecord()
+	before := original.bucket.data()
+	original.appendRecord()
+	original.Ship(t.Context(), true)
+	original.requireRefusal(errSuperseded)
+	clone.requireRefusal(errContested)
+	require.Equal(t, before, original.bucket.data())
+}
+
+func TestClonesStartTogether(t *testing.T) {
+	a := startTiered(t)
+	b := a.clone()
+	a.restart()
+	a.bucket.before = func(request string) error {
+		if strings.HasPrefix(request, "list writer/") && len(a.bucket.keys("writer/")) == 3 { // a has just written its claim
+			a.bucket.before = nil
+			b.Ship(t.Context(), true)
+		}
+		return nil
+	}
+	a.requireRefusal(errContested)
+	b.requireRefusal(errContested)
+
+	require.NoError(t, b.Claim(t.Context(), false))
+	b.tierRecord()
+	require.ErrorIs(t, a.Claim(t.Context(), true), errSuperseded, "only one of them can keep the prefix")
+}
+
+func TestConflictOutlastsItsEvidence(t *testing.T) {
+	s := startTiered(t)
+	clone := s.clone()
+	s.tierRecord()
+	before := maps.Clone(s.bucket.objects)
+	clone.settle()
+	s.settle()
+	s.bucket.objects = before
+	s.restart()
+	s.requireRefusal(ErrConflict)
+}
+
+// A disk is rolled back while the bucket is down. When the bucket returns, the log has cleaned the entry at which the bucket ends.
+func TestRollbackAfterCleaning(t *testing.T) {
+	for _, restarted := range []bool{false, true} {
+		s := startTiered(t)
+		rolledBack := s.clone()
+		if restarted { // the claim that the old disk knows stays in the bucket
+			s.bucket.fail("delete writer/")
+			s.restart()
+		}
+		s.appendRecord()
+		s.Ship(t.Context(), true)
+		s.bucket.before = nil
+		for range 10 {
+			rolledBack.appendRecord()
+		}
+		require.NoError(t, rolledBack.log.Reset(rolledBack.log.LastPlace(), rolledBack.log.State()))
+		_, err := rolledBack.log.PlaceAfter(s.committed())
+		require.ErrorIs(t, err, storage.ErrNoEntry)
+		require.Greater(t, rolledBack.committed(), s.committed())
+		require.ErrorIs(t, rolledBack.Claim(t.Context(), true), errSuperseded)
+	}
+}
+
+// The clone of a running virtual machine has the same writer id, and has already written the claim that this server would write next.
+func TestCloneWithMemory(t *testing.T) {
+	s := startTiered(t)
+	next := repository.Claim{Writer: s.load().writer, Serial: s.bucketState().Version + 1}
+	require.NoError(t, repository.WriteClaim(t.Context(), s.bucket, s.cluster(), next))
+	s.appendRecord()
+	s.Tier(t.Context())
+	require.EqualValues(t, 1, s.tieredEnd())
+	s.requireRefusal(errSuperseded)
+}
+
+func TestFailingClaimDoesNotGrowTheLog(t *testing.T) {
+	s := startTiered(t)
+	s.restart()
+	before := s.committed()
+	s.bucket.fail("put ")
+	s.settle()
+	require.Equal(t, before+1, s.committed())
+}
+
+// Each request of a takeover and of a round of tiering is the last one before a crash. The server must never take itself for a copy.
+func TestCrashDuringRenewal(t *testing.T) {
+	for limit, crashed := 0, true; crashed; limit++ {
+		s := startTiered(t)
+		s.restart()
+		requests := 0
+		s.bucket.before = func(string) error {
+			requests++
+			if requests > limit {
+				return errDown
+			}
+			return nil
+		}
+		s.appendRecord()
+		s.settle()
+		crashed = requests > limit
+		s.bucket.before = nil
+		s.restart()
+		s.tierRecord()
+	}
+}
+
+func TestClaimsStayFew(t *testing.T) {
+	s := startTiered(t)
+	s.bucket.fail("delete writer/")
+	for range 2 * rememberedWriters { // the log must not forget writers whose claims it could not delete
+		s.restart()
+		s.Ship(t.Context(), true)
+		require.NoError(t, s.Status().Err)
+	}
+	s.bucket.before = nil
+	for range 2 * maxOldClaims {
+		s.tierRecord()
+	}
+	require.LessOrEqual(t, len(s.bucket.keys("writer/")), maxOldClaims+1)
+	s.restart()
+	s.settle()
+	require.Len(t, s.bucket.keys("writer/"), 1)
+	require.LessOrEqual(t, len(s.bucketState().Announced), rememberedWriters+1)
+}

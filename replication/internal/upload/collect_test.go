@@ -1,0 +1,88 @@
+package upload
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/storage/repository"
+)
+
+func TestUnknownObjectStaysForKeep(t *testing.T) {
+	s := startTiered(t)
+	s.run(10 * day)
+	key := repository.TieredID{Partition: 5, Term: 1}.Key()
+	s.bucket.objects[key] = storedObject{[]byte("of another log"), s.clock.now()}
+	s.restart()
+	s.run(DefaultKeep - day/2)
+	require.Contains(t, s.bucket.keys("tier/"), key)
+	s.run(day)
+	require.NotContains(t, s.bucket.keys("tier/"), key)
+}
+
+// An operator moves old objects into the prefix of a restored cluster, which knows only some of them.
+func TestNewPrefixKeepsOldObjects(t *testing.T) {
+	s := newServer(t)
+	key := repository.TieredID{Partition: 5, Term: 1}.Key()
+	s.bucket.objects[key] = storedObject{[]byte("of another log"), s.clock.now().Add(-100 * day)}
+	s.run(DefaultKeep - day/2)
+	require.Contains(t, s.bucket.keys("tier/"), key)
+}
+
+func TestMoveCopiesWhatRestoresNeed(t *testing.T) {
+	s := startTiered(t)
+	s.moveToNewPrefix()
+	s.bucket.fail("put tier/")
+	s.settle()
+	s.trimAll()
+	s.run(day)
+	require.Equal(t, 1, s.Status().Tier.Copying)
+	s.bucket.before = nil
+	s.settle()
+	require.Len(t, s.bucket.keys("tier/"), 1)
+}
+
+// A base backup from a boot with a slow clock looks older than all others.
+func TestSlowClockKeepsTheWindow(t *testing.T) {
+	s := startTiered(t)
+	first := s.contents().Bases[0].Name
+	for _, s.clockError = range []time.Duration{-30 * day, 0} {
+		s.restart()
+		s.tierRecord()
+	}
+	require.Equal(t, first, s.contents().Bases[0].Name)
+}
+
+// Until the operator has put a manifest back, its segments and the pieces after it look unneeded.
+func TestMissingManifestKeepsItsObjects(t *testing.T) {
+	for _, age := range []int{0, 10} {
+		s := startTiered(t)
+		for range age + 2 {
+			s.appendRecord()
+			s.run(day)
+		}
+		bases := s.contents().Bases
+		lost := bases[len(bases)-3]
+		manifest := s.bucket.objects[lost.Key()]
+		delete(s.bucket.objects, lost.Key())
+		s.run(day)
+		s.bucket.objects[lost.Key()] = manifest
+		plan, err := s.contents().Plan(repository.Point{Base: lost.Name})
+		require.NoError(t, err)
+		require.Equal(t, s.log.LastPlace(), plan.End)
+	}
+}
+
+func TestManyObjectsMustBeFull(t *testing.T) {
+	s := startTiered(t)
+	s.o.Tier.ManyObjects, s.o.Tier.ObjectBytes = 2, 10_000
+	s.tierRecord()
+	for range 25 {
+		s.appendRecord()
+		s.settle()
+	}
+	require.Equal(t, 4, s.Catalog().ObjectCount())
+	require.EqualValues(t, 2+2*9, s.tieredEnd(), "nine records fill an object")
+	require.Zero(t, s.Status().Tier.Lag)
+}

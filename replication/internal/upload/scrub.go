@@ -1,0 +1,127 @@
+package upload
+
+import (
+	"context"
+	"hash/crc32"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/storage/bucket"
+	"github.com/zue-log/zue/storage/repository"
+)
+
+// scrubRate limits the average bytes per second that the scrub reads. It suffices for 40 TB in DefaultScrubInterval.
+const scrubRate = 16 << 20
+
+// scrubList is what a survey passes to the scrub.
+type scrubList struct {
+	objects []bucket.Object
+	markers repository.DamageMarkers
+	time    time.Time // of the survey
+}
+
+// scrubber is the state of [Uploader.Scrub].
+type scrubber struct {
+	term        uint64
+	due         []bucket.Object
+	markers     repository.DamageMarkers
+	dueUpTo     time.Time       // the objects whose turn has come by this time were read, or are in due
+	nextRead    time.Duration   // keeps the scrub below scrubRate
+	failed      map[string]bool // the keys of the objects that could not be read since the last list
+	foundChange bool            // a marker was written or deleted since the last list
+}
+
+// Scrub reads the next object whose turn has come, and marks it if it is damaged. Each object has its turn once in Config.ScrubInterval.
+func (u *Uploader) Scrub(ctx context.Context) {
+	s, p := &u.scrubber, u.load()
+	if s.term != p.term || !p.resumed {
+		*s = scrubber{term: p.term}
+	}
+	if !p.resumed || p.term != u.o.Node.Term() || u.o.Now() < s.nextRead {
+		return
+	}
+	if len(s.due) == 0 && p.scrubList != nil {
+		u.update(func(now *progress) {
+			if now.scrubList == p.scrubList {
+				now.scrubList = nil
+			}
+		})
+		u.planScrub(p.scrubList)
+		if len(s.due) == 0 { // an object that could not be read is gone
+			u.report(ctx, scrubbing, nil)
+		}
+	}
+	if len(s.due) == 0 {
+		return
+	}
+	o := s.due[0]
+	s.due = s.due[1:]
+	s.nextRead = u.o.Now() + time.Duration(float64(o.Size)/scrubRate*float64(time.Second))
+	err := u.scrubObject(ctx, p.tenure, o)
+	if err != nil || len(s.failed) == 0 {
+		u.report(ctx, scrubbing, err)
+	}
+	if err != nil {
+		s.failed[o.Key] = true // it waits for the next list, so that it does not hold back the other objects
+		s.nextRead = u.o.Now() + u.o.Interval
+	}
+	if len(s.due) == 0 && s.foundChange { // the survey acts on the markers
+		s.foundChange = false
+		u.inTerm(p.term, func(p *progress) { p.wantedSurveys++ })
+	}
+}
+
+// planScrub chooses the objects whose turn has come since the last list, and those whose last read has failed or shown damage.
+func (u *Uploader) planScrub(list *scrubList) {
+	s := &u.scrubber
+	if s.dueUpTo.IsZero() { // the previous leader has had its last list at most one pause ago
+		s.dueUpTo = list.time.Add(-u.surveyPause())
+	}
+	unlisted := maps.Clone(list.markers)
+	for _, o := range list.objects {
+		delete(unlisted, o.Key)
+		if list.markers[o.Key] || s.failed[o.Key] || hasTurn(o.Key, s.dueUpTo, list.time, u.o.ScrubInterval) {
+			s.due = append(s.due, o)
+		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(unlisted)) { // to delete their markers
+		s.due = append(s.due, bucket.Object{Key: key})
+	}
+	s.markers = list.markers
+	s.failed = map[string]bool{}
+	s.dueUpTo = list.time
+}
+
+// hasTurn reports whether an object has its turn after the time from, and not after the time to. The turns depend only on the key, so all
+// leaders agree on them, and they are spread evenly over the period. There are none if the period is negative.
+func hasTurn(key string, from, to time.Time, period time.Duration) bool {
+	if period <= 0 {
+		return false
+	}
+	fraction := float64(crc32.ChecksumIEEE([]byte(key))) / (1 << 32)
+	phase := time.Duration(fraction * float64(period))
+	return to.Add(phase).Truncate(period).After(from.Add(phase))
+}
+
+// scrubObject reads an object, and updates its marker.
+func (u *Uploader) scrubObject(ctx context.Context, t tenure, o bucket.Object) error {
+	damaged, err := repository.IsDamaged(ctx, u.o.Bucket, o, repository.Transfer{Progress: func(bytes int) {
+		u.scrubbed.Add(int64(bytes))
+		u.o.Pace(ctx, bytes)
+	}})
+	if err != nil || damaged == u.scrubber.markers[o.Key] {
+		return err
+	}
+	if err := u.checkClaims(ctx, t); err != nil {
+		return err
+	}
+	if damaged {
+		u.o.Logger.Error("the scrub has found a damaged object in the bucket", "bucket", u.o.Bucket.String(), "key", o.Key)
+	}
+	if err := repository.SetDamageMarker(ctx, u.o.Bucket, o.Key, damaged); err != nil {
+		return err
+	}
+	u.scrubber.foundChange = true
+	return nil
+}

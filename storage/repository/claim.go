@@ -1,0 +1,85 @@
+package repository
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+
+	"github.com/zue-log/zue/storage/bucket"
+)
+
+// claimFormat is the key of a claim, with the cluster, the serial and the writer.
+const claimFormat = writerDir + "/%016x/%020d-%016x"
+
+// Claim names an empty object by which one history of a cluster recognizes its repository. Copies of a data directory have the same
+// cluster id, but write different claims. docs/internals/claims.md has the design. The zero Claim means none.
+type Claim struct {
+	// Writer is the random id that a leader draws for its term.
+	Writer uint64
+	// Serial grows with each claim of a history, and is never 0.
+	Serial uint64
+}
+
+// Key returns the key of the claim in the repository of a cluster.
+func (c Claim) Key(cluster Cluster) string {
+	return fmt.Sprintf(claimFormat, uint64(cluster), c.Serial, c.Writer)
+}
+
+// WriteClaim stores a claim.
+func WriteClaim(ctx context.Context, b bucket.Bucket, cluster Cluster, c Claim) error {
+	return putEmpty(ctx, b, c.Key(cluster))
+}
+
+// ListClaims returns the claims of a cluster, in the order of their serials.
+func ListClaims(ctx context.Context, b bucket.Bucket, cluster Cluster) ([]Claim, error) {
+	objects, err := b.List(ctx, writerDir+"/"+cluster.String(), "")
+	if err != nil {
+		return nil, err
+	}
+	var claims []Claim
+	for _, o := range objects {
+		var c Claim
+		_, err := fmt.Sscanf(o.Key, claimFormat, new(uint64), &c.Serial, &c.Writer)
+		if err == nil && c.Serial > 0 && c.Key(cluster) == o.Key {
+			claims = append(claims, c)
+		}
+	}
+	return claims, nil
+}
+
+// DeleteClaims deletes claims. It makes no request if there are none.
+func DeleteClaims(ctx context.Context, b bucket.Bucket, cluster Cluster, claims []Claim) error {
+	var keys []string
+	for _, c := range claims {
+		keys = append(keys, c.Key(cluster))
+	}
+	return deleteKeys(ctx, b, keys)
+}
+
+// Exists reports whether a bucket has an object. It reads the first byte, so it also needs the permission to read.
+func Exists(ctx context.Context, b bucket.Bucket, key string) (bool, error) {
+	body, err := b.Get(ctx, key, 0, 1)
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	defer body.Close() // only read
+	err = discard(body)
+	return err == nil, err
+}
+
+// putEmpty stores an object that has only its checksum, because its key says everything.
+func putEmpty(ctx context.Context, b bucket.Bucket, key string) error {
+	return Transfer{}.put(ctx, b, key, 0, func(io.Writer) error { return nil })
+}
+
+func deleteKeys(ctx context.Context, b bucket.Bucket, keys []string) error {
+	if len(keys) == 0 {
+		return nil
+	}
+	return b.Delete(ctx, keys)
+}

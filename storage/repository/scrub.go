@@ -1,0 +1,78 @@
+package repository
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/zue-log/zue/storage/bucket"
+)
+
+// A listing does not show changed bytes, so the leader scrubs the repository: it reads each object from time to time. It leaves a marker for
+// each damaged one, so that later leaders know of the damage without reading the object.
+
+// DamageMarkers has the keys of the objects in which a scrub has found damage.
+type DamageMarkers map[string]bool
+
+// ListDamageMarkers returns the markers of a repository.
+func ListDamageMarkers(ctx context.Context, b bucket.Bucket) (DamageMarkers, error) {
+	objects, err := b.List(ctx, damagedDir, "")
+	markers := DamageMarkers{}
+	for _, o := range objects {
+		markers[strings.TrimPrefix(o.Key, damagedDir+"/")] = true
+	}
+	return markers, err
+}
+
+// SetDamageMarker writes or deletes the marker for the object with this key.
+func SetDamageMarker(ctx context.Context, b bucket.Bucket, key string, damaged bool) error {
+	marker := damagedDir + "/" + key
+	if damaged {
+		return putEmpty(ctx, b, marker)
+	}
+	return b.Delete(ctx, []string{marker})
+}
+
+// Check returns an error that wraps [ErrChanged] if the object with this key has a marker.
+func (m DamageMarkers) Check(key string) error {
+	if m[key] {
+		return changed(key, "the scrub has found a wrong checksum")
+	}
+	return nil
+}
+
+// AvoidDamaged makes c treat the marked segments and pieces as damaged, so that [Contents.Problems] reports them, and a new base does not use them.
+func (c *Contents) AvoidDamaged(markers DamageMarkers) {
+	c.markers = markers
+	c.checkBases()
+	for i := range c.pieces {
+		p := &c.pieces[i]
+		p.Err = cmp.Or(p.Err, markers.Check(p.Key()))
+	}
+}
+
+// DataObjects returns the keys and the sizes of the segments, the pieces and the tiered objects, sorted by key. A survey does not read these.
+func (c *Contents) DataObjects() (objects []bucket.Object) {
+	for _, o := range c.segments {
+		objects = append(objects, o)
+	}
+	for i := range c.pieces {
+		objects = append(objects, bucket.Object{Key: c.pieces[i].Key(), Size: c.pieces[i].Size + trailerBytes})
+	}
+	for id, size := range c.tiered {
+		objects = append(objects, bucket.Object{Key: id.Key(), Size: size + trailerBytes})
+	}
+	slices.SortFunc(objects, func(a, b bucket.Object) int { return cmp.Compare(a.Key, b.Key) })
+	return objects
+}
+
+// IsDamaged reads an object of [Contents.DataObjects], and reports whether its checksum is wrong. An object that no longer exists is not damaged.
+func IsDamaged(ctx context.Context, b bucket.Bucket, o bucket.Object, t Transfer) (bool, error) {
+	err := t.get(ctx, b, o.Key, max(o.Size-trailerBytes, 0), discard)
+	if isDamage(err) {
+		return errors.Is(err, ErrChanged), nil
+	}
+	return false, err
+}
