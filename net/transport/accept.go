@@ -111,7 +111,7 @@ func startKeepAlives(conn net.Conn) (stop func()) {
 func (t *Transport) replace(h wire.PeerHello, conn net.Conn, seq uint64, replaced chan struct{}) *peer {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.closed {
+	if t.closed || t.isForeign(h.Cluster) { // this node may have got its cluster during the handshake
 		return nil
 	}
 	delete(t.refusals, h.From)
@@ -125,6 +125,7 @@ func (t *Transport) replace(h wire.PeerHello, conn net.Conn, seq uint64, replace
 		close(in.replaced)
 	}
 	in.conn, in.address, in.seq, in.replaced = conn, h.Address, seq, replaced
+	in.cluster = h.Cluster
 	p.said = Announcement{h.Address, h.External, h.Rack}
 	return p
 }

@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"cmp"
 	"context"
 	"crypto/hmac"
 	"crypto/rand"
@@ -100,7 +101,7 @@ func isClosed(err error) bool {
 }
 
 // dialHandshake is the dialer's part of the handshake.
-func (t *Transport) dialHandshake(conn net.Conn, to uint16, priority Priority) (*wire.Decoder, error) {
+func (t *Transport) dialHandshake(conn net.Conn, address string, to uint16, priority Priority) (*wire.Decoder, error) {
 	if err := conn.SetDeadline(time.Now().Add(handshakeTimeout)); err != nil {
 		return nil, err
 	}
@@ -111,6 +112,9 @@ func (t *Transport) dialHandshake(conn net.Conn, to uint16, priority Priority) (
 		Cluster: t.cluster.ID, Address: t.cluster.Address, External: t.cluster.External, Rack: t.cluster.Rack, Nonce: nonce(),
 	}
 	t.mu.Unlock()
+	if t.o.Claim != nil {
+		t.o.Claim(&hello, address)
+	}
 	if _, err := conn.Write(hello.AppendTo(nil)); err != nil {
 		return nil, err
 	}
@@ -185,13 +189,25 @@ func (t *Transport) acceptHandshake(conn net.Conn, dec *wire.Decoder, f wire.Fra
 	if err != nil {
 		return hello, malformed(err)
 	}
-	if err := t.checkHello(hello); err != nil {
+	if err := t.checkVersion(hello.Version, hello.From); err != nil {
 		return hello, err
 	}
-	c := wire.PeerChallenge{Version: wire.PeerVersion, Node: t.o.Self, Nonce: nonce()}
+	// A node that has lost its disk may have lost its number, too. So a dialer that has known this address gets the chance to prove
+	// the secret, and to be judged, before it is refused for the number.
+	wrongNumber := t.checkNumbers(hello)
+	if wrongNumber != nil && hello.KnownSince == 0 {
+		return hello, wrongNumber
+	}
+	c := wire.PeerChallenge{Version: wire.PeerVersion, Node: hello.To, Nonce: nonce()}
 	dialer, acceptor := t.proofs(hello, c)
 	hello.Nonce = nil // it points into the decoder's buffer
 	c.Proof = acceptor[0]
+	hasSecret := len(c.Proof) > 0
+	if !hasSecret { // there is no proof to wait for, and a dialer with a secret hangs up after the challenge
+		if err := cmp.Or(t.judge(hello), wrongNumber); err != nil {
+			return hello, err
+		}
+	}
 	if _, err := conn.Write(c.AppendTo(nil)); err != nil {
 		return hello, err
 	}
@@ -202,6 +218,11 @@ func (t *Transport) acceptHandshake(conn net.Conn, dec *wire.Decoder, f wire.Fra
 	if err := t.checkProof(p.Proof, dialer, hello.From); err != nil {
 		return hello, err
 	}
+	if hasSecret {
+		if err := cmp.Or(t.judge(hello), wrongNumber); err != nil {
+			return hello, err
+		}
+	}
 	if t.o.Admit != nil {
 		if err := t.o.Admit(conn); err != nil {
 			return hello, &refusal{local: err.Error(), remote: err.Error()}
@@ -210,14 +231,25 @@ func (t *Transport) acceptHandshake(conn net.Conn, dec *wire.Decoder, f wire.Fra
 	return hello, t.checkDialer(hello)
 }
 
+// judge returns the refusal of Options.Judge, if there is one.
+func (t *Transport) judge(hello wire.PeerHello) error {
+	if t.o.Judge == nil {
+		return nil
+	}
+	if err := t.o.Judge(hello); err != nil {
+		return &refusal{local: err.Error(), remote: err.Error()}
+	}
+	return nil
+}
+
 // checkDialer checks that both nodes are in the same cluster, unless one of them has not joined a cluster yet. It also
 // checks that no second machine uses the dialer's number.
 func (t *Transport) checkDialer(hello wire.PeerHello) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if own := t.cluster.ID; own != 0 && hello.Cluster != 0 && own != hello.Cluster {
+	if t.isForeign(hello.Cluster) {
 		return refuse(t.o.Self, hello.From, fmt.Sprintf("OTHER belongs to cluster %016x, and SELF to cluster %016x: "+
-			"if one of them should join the other's cluster, stop it, move its data directory away, and start it with --join", hello.Cluster, own))
+			"if one of them should join the other's cluster, stop it, move its data directory away, and start it with --join", hello.Cluster, t.cluster.ID))
 	}
 	p := t.peers[hello.From]
 	if p == nil {
@@ -230,12 +262,9 @@ func (t *Transport) checkDialer(hello wire.PeerHello) error {
 	return nil
 }
 
-// checkHello checks the dialer's version and number, and that the dialer expects this node.
-func (t *Transport) checkHello(hello wire.PeerHello) error {
+// checkNumbers checks the dialer's number, and that the dialer expects this node.
+func (t *Transport) checkNumbers(hello wire.PeerHello) error {
 	self, from := t.o.Self, hello.From
-	if err := t.checkVersion(hello.Version, from); err != nil {
-		return err
-	}
 	switch {
 	case hello.To != self:
 		return refuse(self, from, fmt.Sprintf("OTHER expected node %d, but this is node %d: check the addresses of the nodes. A new server must be started with --join %d and an empty directory", hello.To, self, hello.To))

@@ -223,7 +223,7 @@ func (l *link) dial(address string) (net.Conn, *wire.Decoder, error) {
 		return nil, nil, ErrClosed
 	}
 	tune(conn)
-	dec, err := l.t.dialHandshake(conn, l.peer.id, l.priority)
+	dec, err := l.t.dialHandshake(conn, address, l.peer.id, l.priority)
 	if err != nil {
 		l.t.release(conn)
 		return nil, nil, err

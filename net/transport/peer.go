@@ -71,6 +71,7 @@ func (t *Transport) SetCluster(c Cluster) error {
 		return nil
 	}
 	for id, p := range t.peers {
+		t.closeForeign(p)
 		if c.Peers[id] == nil {
 			p.listed, p.known = false, nil
 			t.forgetUnused(p)
@@ -88,6 +89,20 @@ func (t *Transport) SetCluster(c Cluster) error {
 		}
 	}
 	return nil
+}
+
+// isForeign reports whether this node and a node with this cluster id are in different clusters. The caller holds t.mu.
+func (t *Transport) isForeign(cluster uint64) bool {
+	return t.cluster.ID != 0 && cluster != 0 && t.cluster.ID != cluster
+}
+
+// closeForeign closes the connections that a node of another cluster has made while this node was in none. The caller holds t.mu.
+func (t *Transport) closeForeign(p *peer) {
+	for i := range p.in {
+		if in := &p.in[i]; in.conn != nil && t.isForeign(in.cluster) {
+			_ = in.conn.Close() // the node dials again, and the handshake says why it is refused
+		}
+	}
 }
 
 // peer returns a peer, and starts to connect to it if it is new. The caller holds t.mu, and the transport is not

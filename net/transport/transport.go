@@ -67,6 +67,12 @@ type Options struct {
 	// Admit is called with a connection of [Transport.Serve] when the other node has proved the secret. An error refuses
 	// the node, which gets its text. Default: no call.
 	Admit func(net.Conn) error
+	// Claim sets ListIndex and KnownSince in the hello that the node is about to send to an address. Default: both are 0.
+	Claim func(hello *wire.PeerHello, address string)
+	// Judge is called with the hello of a node that has proved the secret, or of any node if this one has no secret. That includes
+	// nodes of other clusters, and nodes that have known this address under another number. An error refuses the node, which gets
+	// its text. Default: no call.
+	Judge func(wire.PeerHello) error
 
 	// Receive is called with each frame from another node, in order, and never concurrently for the same node and
 	// priority. [wire.Type.IsPeer] is true for the frame's type. The payload is valid until Receive returns. While
@@ -139,6 +145,7 @@ type incoming struct {
 	// Guarded by Transport.mu.
 	conn     net.Conn      // nil: not connected
 	address  string        // the address in its hello
+	cluster  uint64        // the cluster in its hello
 	seq      uint64        // the connection's number, in the order of the calls of Serve
 	replaced chan struct{} // closed when a newer connection replaces this one
 

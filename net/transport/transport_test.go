@@ -493,10 +493,10 @@ func TestErrorsOfServe(t *testing.T) {
 		}
 		dialer := &Transport{o: Options{Self: 1}}
 		first, firstDone := dial()
-		_, err := dialer.dialHandshake(first, 2, Urgent)
+		_, err := dialer.dialHandshake(first, "", 2, Urgent)
 		require.NoError(t, err)
 		second, secondDone := dial()
-		_, err = dialer.dialHandshake(second, 2, Urgent)
+		_, err = dialer.dialHandshake(second, "", 2, Urgent)
 		require.NoError(t, err)
 		require.NoError(t, <-firstDone, "replaced by the second connection")
 		_, err = first.Read(make([]byte, 1))
@@ -505,7 +505,7 @@ func TestErrorsOfServe(t *testing.T) {
 
 		// A connection without a valid proof does not replace another one.
 		third, thirdDone := dial()
-		_, err = (&Transport{o: Options{Self: 1, Secrets: secrets("x")}}).dialHandshake(third, 2, Urgent)
+		_, err = (&Transport{o: Options{Self: 1, Secrets: secrets("x")}}).dialHandshake(third, "", 2, Urgent)
 		require.ErrorContains(t, err, "this node has a cluster secret, but node 2 has none")
 		require.ErrorContains(t, <-thirdDone, "node 1 has a cluster secret, but node 2 has none")
 		synctest.Wait()
@@ -519,14 +519,14 @@ func TestErrorsOfServe(t *testing.T) {
 		require.False(t, b.Links()[0].Urgent.Accepted)
 
 		fourth, fourthDone := dial()
-		_, err = dialer.dialHandshake(fourth, 2, Bulk)
+		_, err = dialer.dialHandshake(fourth, "", 2, Bulk)
 		require.NoError(t, err)
 		synctest.Wait()
 		require.NoError(t, fourth.Close())
 		require.NoError(t, <-fourthDone)
 
 		fifth, fifthDone := dial()
-		_, err = dialer.dialHandshake(fifth, 2, Bulk)
+		_, err = dialer.dialHandshake(fifth, "", 2, Bulk)
 		require.NoError(t, err)
 		f.stop(b)
 		require.ErrorIs(t, <-fifthDone, ErrClosed)

@@ -277,6 +277,8 @@ func (c *codec) message(m any) {
 		c.text(&m.Address, "address", MaxAddress)
 		c.text(&m.External, "external address", MaxAddress)
 		c.text(&m.Rack, "rack", MaxAddress)
+		c.uint64(&m.ListIndex, "list index")
+		c.uint64(&m.KnownSince, "known since")
 		c.nonce(&m.Nonce)
 	case *PeerChallenge:
 		c.t = TypePeerChallenge

@@ -45,7 +45,7 @@ func TestParseRefusesMalformedPayloads(t *testing.T) {
 		{"half a recipient", TypePeerHello, "vers1122"[:7], "payload ends in the recipient"},
 		{"unknown priority", TypePeerHello, "vers1122\x02" + "8 bytes." + i32(0) + i32(16) + strings.Repeat("n", 16), "priority is 2: must be 0 or 1"},
 		{"long address", TypePeerHello, "vers1122\x00" + "8 bytes." + i32(260) + strings.Repeat("a", 260), "address of length 260: must be at most 259"},
-		{"short nonce", TypePeerHello, "vers1122\x00" + "8 bytes." + i32(0) + i32(0) + i32(0) + i32(15) + strings.Repeat("n", 15), "nonce of length 15: must be at least 16"},
+		{"short nonce", TypePeerHello, "vers1122\x00" + "8 bytes." + i32(0) + i32(0) + i32(0) + "8 bytes.8 bytes." + i32(15) + strings.Repeat("n", 15), "nonce of length 15: must be at least 16"},
 		{"long nonce", TypePeerChallenge, "vers11" + i32(33) + strings.Repeat("n", 33), "nonce of length 33: must be at most 32"},
 		{"half a proof", TypePeerProof, i32(16) + strings.Repeat("p", 16), "proof of length 16: must be 0 or 32"},
 		{"trailing bytes", TypePeerWelcome, "X", "1 bytes too many"},

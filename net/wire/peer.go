@@ -66,6 +66,11 @@ type PeerHello struct {
 	// External is the host:port at which clients reach the dialer's external listener, and Rack the place of its machine. Each may be
 	// empty, and has the same limits as Address.
 	External, Rack string
+	// ListIndex is the index of the newest list of nodes that the dialer knows.
+	ListIndex uint64
+	// KnownSince is when the dialer first reached node To of its cluster at the address that it has dialed now, in Unix
+	// milliseconds, or 0 if it never has.
+	KnownSince uint64
 	// Nonce has [MinNonce] to [MaxNonce] random bytes, and is never reused.
 	Nonce []byte
 }
@@ -74,7 +79,7 @@ type PeerHello struct {
 // acceptor.
 type PeerChallenge struct {
 	Version uint32 // PeerVersion
-	Node    uint16 // the acceptor's number
+	Node    uint16 // the number of the node for which the acceptor responds
 	Nonce   []byte // like [PeerHello.Nonce]
 	// Proof is the acceptor's proof from [PeerProofs], or empty if it has no secret.
 	Proof []byte
@@ -131,6 +136,8 @@ func PeerProofs(secret []byte, hello PeerHello, challenge PeerChallenge) (dialer
 	fields = binary.LittleEndian.AppendUint16(fields, hello.To)
 	fields = binary.LittleEndian.AppendUint64(append(fields, byte(hello.Priority)), hello.Cluster)
 	fields = appendBytes(appendBytes(appendBytes(fields, hello.Address), hello.External), hello.Rack)
+	fields = binary.LittleEndian.AppendUint64(fields, hello.ListIndex)
+	fields = binary.LittleEndian.AppendUint64(fields, hello.KnownSince)
 	fields = appendBytes(appendBytes(fields, hello.Nonce), challenge.Nonce)
 	prove := func(role string) []byte {
 		h := hmac.New(sha256.New, secret)

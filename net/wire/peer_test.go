@@ -13,9 +13,9 @@ import (
 const peerSecret = "the cluster's secret"
 
 var (
-	peerHello     = PeerHello{Version: 1, From: 1, To: 2, Priority: PriorityUrgent, Cluster: 0x1122334455667788, Address: "10.0.0.1:9001", External: "zue:9092", Rack: "a", Nonce: count(0, 16)}
-	peerChallenge = PeerChallenge{Version: 1, Node: 2, Nonce: count(0x10, 16), Proof: unhex("62ce52eb0ab15acc71ab4f0dff8dc04032014fe0e6a7938914f6fe0929fce172")}
-	peerProof     = PeerProof{Proof: unhex("9c52dad500a59ff15f7391e852698c9e822515d6bf992e3d9843a6d3b7d2c395")}
+	peerHello     = PeerHello{Version: 1, From: 1, To: 2, Priority: PriorityUrgent, Cluster: 0x1122334455667788, Address: "10.0.0.1:9001", External: "zue:9092", Rack: "a", ListIndex: 7, KnownSince: 1_700_000_000_000, Nonce: count(0, 16)}
+	peerChallenge = PeerChallenge{Version: 1, Node: 2, Nonce: count(0x10, 16), Proof: unhex("58d2e687a0233045784768da431b4c8fabaadecba313f92fc21e6fa58875df64")}
+	peerProof     = PeerProof{Proof: unhex("d3c8d39bf79ca3f4c18a575a623ab616be0ad3aa707191358afb341291e6ec45")}
 )
 
 // count returns n bytes with ascending values.
@@ -50,6 +50,8 @@ func TestPeerProofs(t *testing.T) {
 		"cluster":            func(_ *string, h *PeerHello, _ *PeerChallenge) { h.Cluster++ },
 		"address":            func(_ *string, h *PeerHello, _ *PeerChallenge) { h.Address = "10.0.0.2:9001" },
 		"external address":   func(_ *string, h *PeerHello, _ *PeerChallenge) { h.External = "zue:9093" },
+		"list index":         func(_ *string, h *PeerHello, _ *PeerChallenge) { h.ListIndex++ },
+		"known since":        func(_ *string, h *PeerHello, _ *PeerChallenge) { h.KnownSince++ },
 		"rack":               func(_ *string, h *PeerHello, _ *PeerChallenge) { h.Rack = "b" },
 		"dialer's nonce":     func(_ *string, h *PeerHello, _ *PeerChallenge) { h.Nonce = count(1, 16) },
 		"longer nonce":       func(_ *string, h *PeerHello, c *PeerChallenge) { h.Nonce, c.Nonce = count(0, 17), c.Nonce[1:] },

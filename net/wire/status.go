@@ -38,6 +38,8 @@ type Status struct {
 	// Failed is the error because of which the log accepts no appends until the server is restarted; empty if there is
 	// none.
 	Failed string `json:"failed,omitempty"`
+	// BootstrapsAlone says that the server's command line would start a new cluster in an empty directory, without asking another node.
+	BootstrapsAlone bool `json:"bootstraps_alone,omitempty"`
 
 	Erasure  ErasureStatus  `json:"erasure"`
 	Host     HostStatus     `json:"host"`
