@@ -21,6 +21,9 @@ type Config struct {
 	// Join makes a node without a state wait until the leader of a cluster writes to it, instead of founding a cluster. Nodes
 	// must have only this node then.
 	Join bool
+	// MayBootstrap, if set, reports whether the node may take part in the first start of a cluster of several nodes. While it
+	// returns false, the node can only join a cluster that exists.
+	MayBootstrap func() bool
 	// Preferred is the node that campaigns first. If Static is set, only the preferred node leads. While it lacks
 	// committed entries, another node leads for a short time, and sends them to it.
 	Preferred NodeID

@@ -48,7 +48,7 @@ func (c *Core) tickFounding() {
 	for _, n := range c.others() {
 		c.sendHello(n, KindHello, c.nonce^c.ticks)
 	}
-	if c.founds() && len(c.missing()) == 0 {
+	if c.founds() && len(c.missing()) == 0 && c.mayBootstrap() {
 		c.requestPromises()
 	}
 }
@@ -168,7 +168,7 @@ func (c *Core) stepFounding(m *Message) {
 			c.joinCluster(m)
 		}
 	case KindPromise:
-		if slices.Contains(m.Founders, c.st.self) && m.Cluster != 0 && !c.founds() && !c.cfg.Join {
+		if slices.Contains(m.Founders, c.st.self) && m.Cluster != 0 && !c.founds() && !c.cfg.Join && c.mayBootstrap() {
 			c.answerPromise(m)
 		}
 	case KindPromised:

@@ -37,6 +37,14 @@ func ReadIdentity(state []byte) (Identity, error) {
 	}, nil
 }
 
+// MemberOf returns the identity of a member of which only the cluster and the number are known, for [Identity.Rejoin].
+func MemberOf(cluster uint64, node NodeID) Identity {
+	return Identity{Peer: newPeerID(node, 0), Cluster: cluster, Member: true}
+}
+
+// ListIndex returns the index of the entry from which Nodes comes, as in [Status].
+func (id Identity) ListIndex() uint64 { return id.list.index }
+
 // Rejoin returns the state for the new, empty log of a node that has lost its log; id is the identity of the lost log.
 // Pass the state to storage.Log.SetState. The node then joins the same cluster again, in a new incarnation. Rejoin
 // draws it from rng. Without this state, nodes that have all lost their logs would found a new cluster, and the loss

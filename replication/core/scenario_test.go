@@ -78,6 +78,8 @@ type testNode struct {
 	unsynced bool
 	bootID   string
 	joins    bool // core.Config.Join
+
+	mayBootstrap func() bool // core.Config.MayBootstrap
 }
 
 func (s *cluster) printf(format string, args ...any) { fmt.Fprintf(&s.out, format, args...) }
@@ -334,7 +336,7 @@ func (n *testNode) boot() {
 	n.core, err = core.New(core.Config{
 		Self: n.id, Nodes: nodes, Join: n.joins, Preferred: preferred, Static: n.static, Quorum: n.quorum,
 		MaxLag: 100, ElectionTicks: 10, ReportTicks: 5, TimeoutTicks: 30, RecentBytes: 1 + n.recent, CheckpointBytes: n.checkpoint,
-		Unsynced: n.unsynced, BootID: n.bootID, Hold: n.uploadHold,
+		Unsynced: n.unsynced, BootID: n.bootID, Hold: n.uploadHold, MayBootstrap: n.mayBootstrap,
 		RetentionTicks: 5, AwayTicks: 50, SegmentBytes: storage.MinSegmentBytes, ReservedTopics: []string{reservedTopic},
 		Now: func() (time.Duration, time.Duration) {
 			d := time.Duration(n.cluster.now.Unix()) * time.Second

@@ -37,6 +37,8 @@ type Status struct {
 	// Voters and Learners are the membership. While it changes, Outgoing has the previous voters: a majority of them
 	// must agree, too.
 	Voters, Learners, Outgoing []PeerID
+	// ListIndex is the index of the entry with the list of nodes, or 0 if the list has never changed.
+	ListIndex uint64
 	// Alone reports that this is the only node of the cluster, so that its log is the only copy.
 	Alone bool
 	// Quorum is the number of voters on which an append must be durable before it is acknowledged.
@@ -141,7 +143,7 @@ func (c *Core) Status() Status {
 	standing := c.BasicStatus()
 	s := Status{
 		Self: standing.Self, Role: standing.Role, Cluster: c.st.cluster, Term: standing.Term, Leader: standing.Leader,
-		Last: c.tail.last.Index, Committed: c.visible, End: c.tail.last.Offset,
+		Last: c.tail.last.Index, Committed: c.visible, End: c.tail.last.Offset, ListIndex: c.st.list.index,
 		Damage: c.Damage(), Repaired: c.repairs.repaired, FailedRepairs: c.repairs.failed,
 		Full: c.retention.Room == RoomForNone || c.leads() && !c.quorumHas(RoomForReserved),
 	}

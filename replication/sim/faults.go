@@ -219,6 +219,7 @@ func listed(n *node, id core.NodeID) bool {
 
 // add makes the leader add a node, or change its address.
 func (w *world) add(leader, x *node) {
+	leader.snapshotIfSolo()
 	err := leader.core.AddNode(core.Node{ID: x.id, Address: x.address}, leader.address)
 	w.note("%d: adds %d at %s: %v", leader.id, x.id, x.address, err)
 	if err == nil {

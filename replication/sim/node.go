@@ -59,6 +59,8 @@ type node struct {
 	off         bool        // must not boot
 	mount       mount
 
+	soloSnapshot *soloSnapshot // nil: none
+
 	oldTail   []storage.Entry // the uncommitted entries that the last rebuild has read
 	oldCommit uint64          // the same log may lose the objects of later entries
 
@@ -230,6 +232,7 @@ func (n *node) tick() {
 	if n.stream("background work").IntN(3) == 0 {
 		n.ex.Step()
 	}
+	n.checkClaims()
 	n.tickCore()
 	_ = n.groups.Write(Groups.Tick) // the next tick tries again
 	n.later(n.period(), n.tick)
@@ -571,6 +574,7 @@ func (n *node) crash() {
 func (n *node) wipe() {
 	n.note("%d: loses its disk", n.id)
 	n.stats.Wipes++
+	n.startByMistake()
 	n.disk = vfs.NewMem()
 	n.joins = n.joins || n.plan.founders == 1 // otherwise it would found another cluster
 	n.diskLost()

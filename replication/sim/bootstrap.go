@@ -1,0 +1,106 @@
+package sim
+
+import (
+	"math/rand/v2"
+	"time"
+
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/executor"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// This file has an operator's mistake: a node that has lost its disk is first started as a single server, with an empty disk or with
+// a snapshot from the time when it was alone. It checks these promises of docs/internals/bootstrap.md:
+//
+//   - The claim of any member makes such a server stop.
+//   - No claim of a member makes another real member stop.
+//
+// The mistaken server gets no clients, because its records are not those of the cluster.
+
+// soloSnapshot is a copy of a node's disk from before its cluster grew.
+type soloSnapshot struct {
+	disk    *vfs.Mem
+	cluster uint64
+}
+
+// snapshotIfSolo copies the disk of a single server.
+func (n *node) snapshotIfSolo() {
+	if s := n.core.Status(); n.core.Solo() && s.Role == core.RoleLeader && !n.damaged && !n.diskFailed {
+		n.soloSnapshot = &soloSnapshot{disk: n.disk.Crash(nil), cluster: s.Cluster}
+	}
+}
+
+// claims returns what the other members say when they connect to this node.
+func (n *node) claims() (claims []core.Claim) {
+	for _, other := range n.running() {
+		if s := other.core.Status(); other != n && s.Role != core.RoleWaiting {
+			claims = append(claims, core.Claim{Cluster: s.Cluster, ListIndex: s.ListIndex})
+		}
+	}
+	return claims
+}
+
+// checkClaims checks that no member makes this running node stop.
+func (n *node) checkClaims() {
+	if n.core.BasicStatus().Voters > 1 && !n.stream("claims").chance(20) {
+		return // it saves time; the only voter is the one at risk
+	}
+	for _, claim := range n.claims() {
+		if v := n.core.Judge(claim); v == core.VerdictBootstrapped || v == core.VerdictRolledBack {
+			n.violated("node %d has the cluster's log, but stops after the claim %+v", n.id, claim)
+		}
+	}
+}
+
+// startByMistake runs the node as a single server with each wrong disk, until the members have connected.
+func (n *node) startByMistake() {
+	claims := n.claims()
+	n.runSingleServer(vfs.NewMem(), func(server *core.Core) {
+		for _, claim := range claims {
+			if server.Judge(claim) != core.VerdictBootstrapped {
+				n.violated("node %d keeps serving a new cluster after the claim %+v", n.id, claim)
+			}
+		}
+	})
+	snapshot := n.soloSnapshot
+	if snapshot == nil {
+		return
+	}
+	n.soloSnapshot = nil
+	n.runSingleServer(snapshot.disk, func(server *core.Core) {
+		for _, claim := range claims {
+			knowsGrowth := claim.Cluster == snapshot.cluster && claim.ListIndex > 0
+			if knowsGrowth && server.Judge(claim) != core.VerdictRolledBack {
+				n.violated("node %d keeps serving an old snapshot after the claim %+v", n.id, claim)
+			}
+		}
+	})
+}
+
+// runSingleServer starts a single server on a disk without faults, and calls check when it leads.
+func (n *node) runSingleServer(disk *vfs.Mem, check func(*core.Core)) {
+	must := func(err error) {
+		if err != nil {
+			n.violated("node %d as a single server: %v", n.id, err)
+		}
+	}
+	log, err := storage.Open(dir, storage.Options{
+		FS: disk, Executor: executor.NewManual(time.Unix(1, 0)), ManualCommit: true, SegmentBytes: storage.MinSegmentBytes, IndexInterval: 256,
+	})
+	must(err)
+	server, err := core.New(core.Config{
+		Self: n.id, Nodes: []core.Node{{ID: n.id}}, Preferred: n.id, ElectionTicks: electionTicks, ReportTicks: reportTicks, TimeoutTicks: timeoutTicks,
+		Log: log, Rand: rand.New(rand.NewPCG(n.stream("mistaken starts").Uint64(), 2)),
+	})
+	must(err)
+	for writes := server.Ready().Writes; len(writes) > 0; writes = server.Ready().Writes {
+		for _, w := range writes {
+			must(w.Begin(log))
+			server.Written(w, w.Finish(log))
+		}
+	}
+	must(server.Err())
+	check(server)
+	must(log.Close())
+}
