@@ -64,7 +64,7 @@ func (m *Member) checkBucket() error {
 	if errors.Is(err, repository.ErrForeign) {
 		return fmt.Errorf("cannot use the bucket %s: %w; if it has tiered records of a restored log, name it in --former-bucket", b, err)
 	}
-	if !m.bucketHasPassed() && !errors.Is(err, errEmptyBucket) {
+	if !m.mayStartWithoutBucket(held, err) {
 		return fmt.Errorf("cannot use the bucket %s: %w", b, err)
 	}
 	m.logger.Warn("cannot use the bucket; the server starts, and uploads when it can", "bucket", b.String(), "err", err)

@@ -43,6 +43,7 @@ func TestNewServerRefusesBucketWithBackupsOfClient(t *testing.T) {
 	err = startWithBucket(t, b)
 	require.ErrorIs(t, err, repository.ErrForeign)
 	require.ErrorContains(t, err, "--former-bucket")
+	require.ErrorContains(t, err, "--join")
 }
 
 // stuckBucket is like a directory on a file server that is down: Put ignores its context until released is closed.

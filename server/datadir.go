@@ -114,24 +114,27 @@ func checkMember(dir string, self core.NodeID, h dirContents) error {
 // one belongs to a member, the new one joins the same cluster.
 func replaceDamaged(dir string, id core.Identity) (old string, err error) {
 	old = rebuild.OldPath(vfs.OS{}, dir, "damaged", time.Now())
-	err = rebuild.Swap(vfs.OS{}, dir, old, func(part string) error {
-		log, err := storage.Open(part, storage.Options{ManualCommit: true})
-		if err != nil {
-			return err
-		}
-		if id.Member {
-			err = log.SetState(storage.State{Data: id.Rejoin(newRand()), Shared: true})
-		}
-		if err = errors.Join(err, log.Close()); err != nil {
-			return err
-		}
-		if _, err := os.Stat(filepath.Join(dir, LoginRequiredFile)); err != nil {
-			return nil
-		}
-		return rebuild.CreateMarker(vfs.OS{}, filepath.Join(part, LoginRequiredFile)) // so that both logs have the file
-	})
+	err = rebuild.Swap(vfs.OS{}, dir, old, func(part string) error { return createEmptyLog(dir, part, id) })
 	if err != nil {
 		return "", fmt.Errorf("move the damaged log to %s: %w; correct that, and start the node again", old, err)
 	}
 	return old, nil
+}
+
+// createEmptyLog writes to the directory part the log that replaces the one in dir. If id is a member, the log joins its cluster.
+func createEmptyLog(dir, part string, id core.Identity) error {
+	log, err := storage.Open(part, storage.Options{ManualCommit: true})
+	if err != nil {
+		return err
+	}
+	if id.Member {
+		err = log.SetState(storage.State{Data: id.Rejoin(newRand()), Shared: true})
+	}
+	if err = errors.Join(err, log.Close()); err != nil {
+		return err
+	}
+	if _, err := os.Stat(filepath.Join(dir, LoginRequiredFile)); err != nil {
+		return nil
+	}
+	return rebuild.CreateMarker(vfs.OS{}, filepath.Join(part, LoginRequiredFile)) // so that both logs have the file
 }

@@ -54,7 +54,7 @@ type instance struct {
 	settingUp    atomic.Bool
 	setupWarning atomic.Pointer[string] // why the setup has failed; nil: it has not
 
-	watching  sync.WaitGroup // watch, recheckBucket and setUp
+	watching  sync.WaitGroup // the background tasks that serve starts
 	peers     sync.WaitGroup // connections of other nodes
 	peerCount atomic.Int32
 }
@@ -81,6 +81,7 @@ func (m *Member) open() (*instance, error) {
 func (m *Member) openLog() (*storage.Log, error) {
 	o := m.opts.Storage
 	o.ManualCommit, o.OtherFiles = true, []string{AdminKeyFile, LoginRequiredFile, BucketFile, rebuild.OldDir, rebuild.LostAndFound}
+	o.OtherFiles = append(o.OtherFiles, bootstrapFiles...)
 	o.Events.Synced = func(e storage.SyncEvent) {
 		m.metrics.Synced(e.Duration)
 		if synced := m.opts.Storage.Events.Synced; synced != nil {
@@ -105,7 +106,7 @@ func (in *instance) startNode() error {
 		return err
 	}
 	in.cluster, err = cluster.New(cluster.Options{
-		Self: o.Self, Conf: &o.Conf, Identity: identity, Join: o.Join, Keys: m.keys,
+		Self: o.Self, Conf: &o.Conf, Dir: o.Dir, Identity: identity, Join: o.Join, Keys: m.keys,
 		Announcement:  transport.Announcement{Address: o.Advertise, External: o.ExternalAdvertise, Rack: o.Rack},
 		InSyncChanges: &m.inSyncChanges, Logger: m.logger,
 		Trust:    func() error { return in.users.CheckSecret() },
@@ -115,6 +116,7 @@ func (in *instance) startNode() error {
 	if err != nil {
 		return err
 	}
+	in.holdBootstrap(identity)
 	if in.node, err = replication.Start(in.nodeOptions()); err != nil {
 		in.cluster.Close()
 		return fmt.Errorf("start node %d: %w", o.Self, err)
@@ -123,6 +125,9 @@ func (in *instance) startNode() error {
 	// The log of a single server is visible to readers once the node leads. If the node has failed, it still answers reads.
 	for err := error(core.ErrNoLeader); in.cluster.Alone() && errors.Is(err, core.ErrNoLeader); {
 		_, err = in.node.Barrier(context.Background())
+	}
+	if !identity.Member && in.cluster.Alone() {
+		in.cluster.Refresh()
 	}
 	return nil
 }
@@ -154,7 +159,7 @@ func (in *instance) nodeOptions() replication.Options {
 		ElectionTicks: cluster.ElectionTicks, ReportTicks: ticks(o.Conf.Heartbeat), TimeoutTicks: ticks(o.Conf.Timeout),
 		MaxPartitions: o.Server.MaxPartitions, Log: in.log, Rand: newRand(), Now: o.test.now, Defaults: broker.BuiltinPolicy(),
 		SegmentBytes: o.Storage.SegmentBytes, RetentionTicks: ticks(o.CleanInterval), AwayTicks: ticks(o.MaxDowntime),
-		ReservedTopics: []string{wire.UsersTopic, wire.OffsetsTopic},
+		ReservedTopics: []string{wire.UsersTopic, wire.OffsetsTopic}, MayBootstrap: in.cluster.MayBootstrap,
 	}
 	// Nothing after the newest checkpoint is cleaned, so smaller segments need more checkpoints.
 	c.CheckpointBytes = int(min(cmp.Or(c.SegmentBytes, storage.DefaultSegmentBytes), core.DefaultCheckpointBytes))
@@ -242,6 +247,7 @@ func (in *instance) serve() {
 		Descriptors: filesExcept(reservedFiles),
 	})
 	in.conns.Start()
+	in.watching.Go(in.awaitUnusedBucket)
 	in.watching.Go(in.watch)
 	in.watching.Go(in.recheckBucket)
 	if !o.Setup.empty() {
@@ -252,6 +258,7 @@ func (in *instance) serve() {
 // describe adds the connections, the machine and the transactions to a status.
 func (in *instance) describe(st *wire.Status) {
 	stats := in.conns.Stats()
+	st.BootstrapsAlone = in.member.opts.bootstrapsAlone()
 	st.Version, st.Host = Version, in.hostStatus()
 	st.Connections, st.Security.Guests, st.Security.FailedLogins = stats.Connections, stats.Guests, stats.FailedLogins
 	st.Transactions = in.transactionsStatus()

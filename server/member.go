@@ -18,6 +18,7 @@ import (
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/server/internal/auth"
+	"github.com/zue-log/zue/server/internal/cluster"
 	"github.com/zue-log/zue/server/internal/web"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/vfs"
@@ -121,8 +122,11 @@ func (m *Member) start() (*instance, error) {
 	if err := m.checkDir(); err != nil {
 		return nil, err
 	}
-	if err := m.checkBucket(); err != nil {
+	if err := cluster.CheckSuperseded(m.opts.Dir); err != nil {
 		return nil, err
+	}
+	if err := m.checkBucket(); err != nil {
+		return nil, m.suggestJoin(err)
 	}
 	in, err := m.open()
 	if !errors.Is(err, storage.ErrCorrupt) {
@@ -223,6 +227,8 @@ func (m *Member) await(in *instance) (*instance, error) {
 			return nil, in.stop(grace)
 		case disconnected := <-m.aborting:
 			return nil, in.abort(disconnected)
+		case refusal := <-in.cluster.Superseded():
+			return nil, errors.Join(refusal, in.abort(func() {}))
 		case <-failed:
 			if !in.cluster.Alone() {
 				return m.restart(in)

@@ -391,12 +391,12 @@ func testTwoClusters(t *testing.T, s3 *seaweed.Server, prefix string) {
 		require.NoDirExists(t, single.Dir)
 	}
 
-	second := newUploading(t, s3, prefix, 3) // its nodes do not know their cluster when they start
-	second.awaitBucket("a refusal", func(b *wire.BucketStatus) bool {
-		return strings.Contains(b.Problem, "it belongs to cluster") && b.LagSeconds > 0
-	})
-	_, err := second.dial().Append(t.Context(), nil, []byte("of the second cluster"))
-	require.NoError(t, err)
+	second := newCluster(t, 3, "", "--bucket", s3.Location(prefix))
+	for _, n := range second.nodes {
+		second.eventually("a refusal", func() error {
+			return errorUnless(strings.Contains(n.Log.String(), "does not start a new cluster"), n.Log.String())
+		})
+	}
 	first.checkLoad(l)
 
 	out, err := exec.Command(harness.Server, "restore", s3.Location(prefix), t.TempDir(), "--before-deletion-of", "mistyped").CombinedOutput()

@@ -35,6 +35,8 @@ var ErrUnavailable = fault.New(fault.NotLeader, "this node is stopping or too bu
 type Options struct {
 	Self core.NodeID
 	Conf *conf.Conf
+	// Dir is the data directory, whose lock the caller holds.
+	Dir string
 	// Announcement has the addresses and the rack of this node. The default of its Address is the one in the cluster's list.
 	Announcement transport.Announcement
 	// Identity is what the node's log says about its cluster. Join says that a new node waits until a cluster adds it.
@@ -62,6 +64,9 @@ type Cluster struct {
 	cancel   context.CancelFunc
 	tasks    sync.WaitGroup // the monitor, and the answers to forwarded requests
 	forwards forwards
+	witness  witness
+	// bootstrapHold is why the node must not take part in the first start of a cluster; nil: it may.
+	bootstrapHold atomic.Pointer[string]
 
 	role atomic.Pointer[core.BasicStatus] // as the node has last reported it; it reports nothing while it is alone
 	only atomic.Bool                      // this was the only node at the last look
@@ -83,9 +88,10 @@ func New(o Options) (_ *Cluster, err error) {
 	if o.Identity.Member {
 		c.id = o.Identity.Cluster
 	}
+	c.witness = witness{seen: ReadSeen(o.Dir), listIndex: o.Identity.ListIndex(), superseded: make(chan error, 1)}
 	c.peers, err = transport.New(transport.Options{
 		Self: uint16(o.Self), Logger: o.Logger, Dial: o.Keys.DialNode, Secrets: o.Keys.Secrets,
-		Admit: c.admit, Receive: c.receive, Unreachable: c.unreachable,
+		Admit: c.admit, Claim: c.claim, Judge: c.judge, Receive: c.receive, Unreachable: c.unreachable,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("connect to other nodes: %w", err)
@@ -111,6 +117,15 @@ func (c *Cluster) Close() {
 
 // HangUp closes the connections to other nodes for good, while the node still runs. Close must follow.
 func (c *Cluster) HangUp() { c.peers.Close() }
+
+// HoldBootstrap keeps the node from starting a new cluster. Its status shows the reason, after the word "because".
+func (c *Cluster) HoldBootstrap(reason string) { c.bootstrapHold.Store(&reason) }
+
+// AllowBootstrap undoes HoldBootstrap.
+func (c *Cluster) AllowBootstrap() { c.bootstrapHold.Store(nil) }
+
+// MayBootstrap implements core.Config.MayBootstrap.
+func (c *Cluster) MayBootstrap() bool { return c.bootstrapHold.Load() == nil }
 
 // Tick returns the time between two ticks of the node.
 func (c *Cluster) Tick() time.Duration {

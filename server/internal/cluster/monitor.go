@@ -31,7 +31,7 @@ func (c *Cluster) setObservation(st *core.Status, links map[core.NodeID]peerLink
 	// With static elections, followers go on naming a leader that is down.
 	follows := links[st.Leader.Node()].up
 	leads := st.Role == core.RoleLeader && !errors.Is(st.Refusal, core.ErrNotLeader)
-	outside := st.Role == core.RoleRemoved || st.Role == core.RoleWaiting && len(st.Missing) == 0
+	outside := st.Role == core.RoleRemoved || st.Role == core.RoleWaiting && len(st.Missing) == 0 && c.MayBootstrap()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.last.Status, c.last.At = *st, time.Now()
@@ -57,11 +57,21 @@ func (c *Cluster) monitor() {
 		}
 		c.observe(&st)
 		c.setObservation(&st, c.links()) // links also notes since when links are down
+		c.rememberPeers(&st)
 		inSync = c.logInSync(&st, inSync)
 		if len(st.Missing) > 0 && !slices.Equal(st.Missing, missing) {
 			c.o.Logger.Info("the first start of the cluster is waiting for other nodes", "node", c.o.Self, "missing", c.nodeList(st.Missing))
 		}
 		missing = st.Missing
+	}
+}
+
+// Refresh takes over the id of the node's cluster without waiting for the monitor. A new single server calls it before it accepts
+// connections, so that nodes of other clusters never take it for a node that may join them.
+func (c *Cluster) Refresh() {
+	if st, err := c.Status(); err == nil { // the server reports a failed node
+		c.observe(&st)
+		c.rememberPeers(&st)
 	}
 }
 

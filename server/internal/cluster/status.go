@@ -111,12 +111,16 @@ func (c *Cluster) warnings(s *core.Status, links map[core.NodeID]peerLink, sync 
 			w = append(w, fmt.Sprintf(format, args...))
 		}
 	}
+	if reason := c.bootstrapHold.Load(); reason != nil && s.Role == core.RoleWaiting {
+		w = append(w, "this node does not start a new cluster, because "+*reason)
+	}
 	warn(s.Role == core.RoleWaiting && len(s.Missing) > 0,
 		"the cluster has not started yet: its first start needs all nodes of cluster.conf; start %s", c.nodeList(s.Missing))
-	warn(s.Role == core.RoleWaiting && len(s.Missing) == 0,
+	warn(s.Role == core.RoleWaiting && len(s.Missing) == 0 && c.MayBootstrap(),
 		"this node waits until it is added to a cluster: zue-client cluster add %d <address of this node> --nodes <address of a member>", c.o.Self)
 	warn(s.Role == core.RoleJoining && !slices.Contains(s.Learners, s.Self),
-		"this node is joining, and has not heard from a leader that accepts it: if this lasts, add it again (zue-client cluster add)")
+		"this node is joining, and has not heard from a leader that accepts it: if this lasts, add it again (zue-client cluster add). "+
+			"If a majority of the nodes has started with empty directories, mount their volumes, or run \"zue-server recover\" on a node that has the log")
 	warn(s.Role == core.RoleJoining, "this node does not vote yet, and does not count for the quorum: it becomes a voter when it has caught up, "+
 		"and together with another new node if the number of voters would be even")
 	warn(s.Role == core.RoleRemoved, "this node was removed from the cluster and gets no new records: stop it")

@@ -1,0 +1,150 @@
+package cluster
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// Files in the data directory, which docs/internals/bootstrap.md describes.
+const (
+	// PeersFile has a [Seen].
+	PeersFile = "peers-seen"
+	// SupersededFile has a [Refusal], unless it is empty.
+	SupersededFile = "superseded"
+	// PartSuffix ends the name of either file while it is being written.
+	PartSuffix = ".part"
+)
+
+// Seen is what a node remembers outside its log in order to tell an earlier cluster from a later one. Times are Unix milliseconds.
+type Seen struct {
+	// Cluster is the id of the node's cluster, or 0 while it is in none. All other fields are reset when it changes.
+	Cluster uint64 `json:"cluster"`
+	// Since is when the data directory became part of the cluster.
+	Since uint64 `json:"since"`
+	// Peers has the other nodes to which this one has been connected.
+	Peers map[uint16]SeenPeer `json:"peers,omitempty"`
+	// Separate says that an operator wants this cluster, although an earlier one has used its address.
+	Separate bool `json:"separate,omitempty"`
+	// UsedBucket is the location of a bucket in which the node has found an earlier cluster.
+	UsedBucket string `json:"used_bucket,omitempty"`
+}
+
+// SeenPeer is the address of another node, and the time of the first connection to it.
+type SeenPeer struct {
+	Address string `json:"address"`
+	Since   uint64 `json:"since"`
+}
+
+// ReadSeen returns the contents of PeersFile. A missing or damaged file counts as empty, because the next connections rebuild it.
+func ReadSeen(dir string) (s Seen) {
+	text, err := os.ReadFile(filepath.Join(dir, PeersFile))
+	if err != nil || json.Unmarshal(text, &s) != nil {
+		return Seen{}
+	}
+	return s
+}
+
+// Save replaces PeersFile. The caller must hold the lock of the data directory.
+func (s Seen) Save(dir string) error { return saveJSON(dir, PeersFile, s) }
+
+// saveJSON replaces a file atomically and durably.
+func saveJSON(dir, name string, value any) error {
+	path := filepath.Join(dir, name)
+	f, err := os.Create(path + PartSuffix)
+	if err != nil {
+		return fmt.Errorf("save %s: %w", name, err)
+	}
+	if err := errors.Join(json.NewEncoder(f).Encode(value), f.Sync(), f.Close()); err != nil {
+		return fmt.Errorf("save %s: %w", name, errors.Join(err, os.Remove(f.Name())))
+	}
+	if err := os.Rename(f.Name(), path); err != nil {
+		return fmt.Errorf("save %s: %w", name, err)
+	}
+	return vfs.OS{}.SyncDir(dir)
+}
+
+// witness is the state with which a running node makes claims, and judges those of other nodes.
+type witness struct {
+	saving  sync.Mutex // orders the changes of seen. Unlike mu, it is held while the disk works
+	unsaved bool       // the last attempt to save seen has failed; guarded by saving
+
+	mu        sync.Mutex
+	seen      Seen // its map is never changed in place
+	listIndex uint64
+
+	refuseOnce sync.Once
+	superseded chan error // has room for the only error
+}
+
+// load returns what the node has seen, and the index of its list of nodes.
+func (w *witness) load() (Seen, uint64) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.seen, w.listIndex
+}
+
+// changeSeen applies a change, and saves the result if change returns true or the last attempt has failed.
+func (c *Cluster) changeSeen(change func(*Seen) bool) {
+	w := &c.witness
+	w.saving.Lock()
+	defer w.saving.Unlock()
+	seen, _ := w.load()
+	if changed := change(&seen); !changed && !w.unsaved {
+		return
+	}
+	w.mu.Lock()
+	w.seen = seen
+	w.mu.Unlock()
+	err := seen.Save(c.o.Dir)
+	if err != nil && !w.unsaved {
+		c.o.Logger.Warn("cannot save which nodes this node has seen; it keeps trying", "err", err)
+	}
+	w.unsaved = err != nil
+}
+
+// rememberPeers records the node's cluster, and the addresses at which it is connected to other nodes.
+func (c *Cluster) rememberPeers(st *core.Status) {
+	if st.Role == core.RoleWaiting || st.Cluster == 0 {
+		return
+	}
+	c.witness.mu.Lock()
+	c.witness.listIndex = st.ListIndex
+	c.witness.mu.Unlock()
+	now := uint64(time.Now().UnixMilli())
+	c.changeSeen(func(seen *Seen) bool {
+		before := *seen
+		if seen.Cluster != st.Cluster {
+			*seen = Seen{Cluster: st.Cluster, Since: now}
+		}
+		peers := map[uint16]SeenPeer{}
+		for _, link := range c.peers.Links() {
+			peer := seen.Peers[link.Node]
+			if link.Urgent.Connected && peer.Address != link.Address {
+				peer = SeenPeer{Address: link.Address, Since: now}
+			}
+			// The list of a removed node no longer changes, so its addresses may belong to other servers by now.
+			if peer.Since != 0 && st.Role != core.RoleRemoved && c.knows(core.NodeID(link.Node)) {
+				peers[link.Node] = peer
+			}
+		}
+		seen.Peers = peers
+		return before.Cluster != seen.Cluster || !maps.Equal(before.Peers, peers)
+	})
+}
+
+// RememberUsedBucket saves that a bucket belongs to an earlier cluster. It is forgotten when the node gets into another cluster.
+func (c *Cluster) RememberUsedBucket(location string) {
+	c.changeSeen(func(seen *Seen) bool {
+		seen.UsedBucket = location
+		return true
+	})
+}

@@ -1,0 +1,117 @@
+package cluster
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/core"
+)
+
+// ErrSuperseded is wrapped by the error of a node that has learned that its log is not that of the cluster which uses its address.
+var ErrSuperseded = errors.New("this server must not serve its log")
+
+// Refusal says why a node does not serve its log.
+type Refusal struct {
+	// Cluster is the cluster in which the node's address is that of Node.
+	Cluster uint64      `json:"cluster"`
+	Node    core.NodeID `json:"node"`
+	// Witness is the member that has said so, and WitnessAddress the address that it has announced.
+	Witness        core.NodeID `json:"witness"`
+	WitnessAddress string      `json:"witness_address"`
+	// RolledBack says that the log is an old copy from that cluster. Otherwise it belongs to a new cluster.
+	RolledBack bool `json:"rolled_back"`
+}
+
+// explain returns the error for an operator.
+func (r *Refusal) explain(dir string) error {
+	cause := "this server has started a new cluster in an empty directory"
+	alternative := fmt.Sprintf("If the new cluster is intended, run \"zue-server stay-separate %s\"", dir)
+	if r.RolledBack {
+		cause = "its data directory is a copy from before that cluster grew"
+		alternative = fmt.Sprintf("To make a separate cluster from the copy, run \"zue-server restore %s <new_data_dir>\"", dir)
+	}
+	return fmt.Errorf("%w: node %d at %q knows this address as node %d of cluster %016x, but %s. If the right volume is not mounted, mount it. "+
+		"Otherwise run \"zue-server rejoin %s\", which keeps the present log in a subdirectory, and start the server again. %s",
+		ErrSuperseded, r.Witness, r.WitnessAddress, r.Node, r.Cluster, cause, dir, alternative)
+}
+
+// ReadRefusal returns the refusal that is saved in a data directory, or nil if there is none.
+func ReadRefusal(dir string) (*Refusal, error) {
+	path := filepath.Join(dir, SupersededFile)
+	text, err := os.ReadFile(path)
+	if errors.Is(err, os.ErrNotExist) || err == nil && len(text) == 0 {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, fmt.Errorf("look for a saved refusal: %w", err)
+	}
+	var r Refusal
+	if json.Unmarshal(text, &r) != nil || r.Cluster == 0 || r.Node == 0 {
+		return nil, fmt.Errorf("%w, and the reason in %s is damaged: move the files in %s away, and start the server with --join", ErrSuperseded, path, dir)
+	}
+	return &r, nil
+}
+
+// CheckSuperseded returns an error that wraps [ErrSuperseded] if a data directory has a refusal.
+func CheckSuperseded(dir string) error {
+	r, err := ReadRefusal(dir)
+	if r == nil {
+		return err
+	}
+	return r.explain(dir)
+}
+
+// Superseded returns a channel that gets an error when the node must stop serving at once.
+func (c *Cluster) Superseded() <-chan error { return c.witness.superseded }
+
+// claim implements transport.Options.Claim.
+func (c *Cluster) claim(hello *wire.PeerHello, address string) {
+	seen, listIndex := c.witness.load()
+	hello.ListIndex = listIndex
+	if peer := seen.Peers[hello.To]; seen.Cluster == hello.Cluster && peer.Address == address {
+		hello.KnownSince = peer.Since
+	}
+}
+
+// judge implements transport.Options.Judge.
+func (c *Cluster) judge(hello wire.PeerHello) error {
+	seen, listIndex := c.witness.load()
+	// The usual handshake must not wait for the core, which may be busy.
+	usual := hello.Cluster == 0 || hello.Cluster == seen.Cluster && hello.ListIndex <= listIndex
+	if usual || c.o.Trust() != nil { // admit refuses the dialer if it cannot be trusted
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(c.ctx, nodeTimeout)
+	defer cancel()
+	verdict, own, err := c.node.Judge(ctx, core.Claim{Cluster: hello.Cluster, ListIndex: hello.ListIndex})
+	if err != nil || verdict == core.VerdictUndecided {
+		return fmt.Errorf("node %d is starting, stopping or busy", c.o.Self)
+	}
+	wasMember := hello.KnownSince != 0 && hello.To != 0 && hello.To <= core.MaxNodeID
+	// If seen is from another cluster, the node has bootstrapped a moment ago.
+	keepsAddress := seen.Cluster == own && (seen.Separate || seen.Since < hello.KnownSince)
+	switch {
+	case verdict == core.VerdictRolledBack && !wasMember:
+		return fmt.Errorf("node %d runs alone with a copy of this cluster's log: check the addresses of the nodes", c.o.Self)
+	case verdict == core.VerdictRolledBack, verdict == core.VerdictBootstrapped && wasMember && !keepsAddress:
+		c.refuse(&Refusal{
+			Cluster: hello.Cluster, Node: core.NodeID(hello.To), Witness: core.NodeID(hello.From), WitnessAddress: hello.Address,
+			RolledBack: verdict == core.VerdictRolledBack,
+		})
+		return fmt.Errorf("node %d has lost this cluster's log, and stops: run \"zue-server rejoin\" on its machine", hello.To)
+	}
+	return nil
+}
+
+// refuse saves a refusal, and tells the server to stop even if that fails.
+func (c *Cluster) refuse(r *Refusal) {
+	c.witness.refuseOnce.Do(func() {
+		err := saveJSON(c.o.Dir, SupersededFile, r)
+		c.witness.superseded <- errors.Join(r.explain(c.o.Dir), err)
+	})
+}
