@@ -31,7 +31,10 @@ func (a *app) addCommand() *cobra.Command {
 		Short: "Add a node to a server or a cluster",
 		Long: `add adds a new node to a single server, or to a cluster, and waits until the node has all records. <id> is
 an unused number, and <address> is the host:port at which clients and other nodes reach the new node. Start
-the node before, with zue-server --join <id>. If add fails, run it again.`,
+the node before, with zue-server --join <id>. If add fails, run it again.
+
+add refuses while a member's command line would start a new cluster on an empty disk. So restart a single
+server with --join 1 before you add nodes to it.`,
 		Example: `  zue-client cluster add 2 127.0.0.1:9002
   zue-client cluster add 2 10.0.0.2:9000 --nodes 10.0.0.1:9000`,
 	}, false)
@@ -51,6 +54,10 @@ again.`,
 // joinCommand completes a command that lets a node join.
 func (a *app) joinCommand(cmd *cobra.Command, replace bool) *cobra.Command {
 	cmd.Args = wantArgs("id", "address")
+	var force bool
+	if !replace {
+		cmd.Flags().BoolVar(&force, "force", false, "add the node even if a member would start a new cluster after losing its disk")
+	}
 	cmd.RunE = a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 		node, err := parseNode(args[0], 1)
 		if err != nil {
@@ -59,7 +66,7 @@ func (a *app) joinCommand(cmd *cobra.Command, replace bool) *cobra.Command {
 		if host, port, err := net.SplitHostPort(args[1]); err != nil || host == "" || port == "" {
 			return program.Usagef("address %q: must be host:port, such as 10.0.0.2:9001", args[1])
 		}
-		return a.join(cmd.Context(), s, newcomer{node, args[1]}, replace)
+		return a.join(cmd.Context(), s, newcomer{node, args[1]}, replace, force)
 	})
 	return cmd
 }
@@ -97,7 +104,7 @@ func (sv *survey) listed(node uint16) (address string, known bool) {
 }
 
 // join adds a node, and waits until it has all records.
-func (a *app) join(ctx context.Context, s server, n newcomer, replace bool) error {
+func (a *app) join(ctx context.Context, s server, n newcomer, replace, force bool) error {
 	sv, err := a.look(ctx, &s)
 	if err != nil {
 		return err
@@ -118,6 +125,10 @@ func (a *app) join(ctx context.Context, s server, n newcomer, replace bool) erro
 	if old := sv.Node(n.node); old != nil && old.Address != n.address && old.Status != nil && old.Status.Cluster.Incarnation != st.Cluster.Incarnation {
 		return fmt.Errorf("node %d still runs at %s: stop it first. To have all copies at any time, add the new machine with another number instead, and remove node %d afterwards",
 			n.node, old.Address, n.node)
+	}
+	grows := !replace && sv.Node(n.node) == nil // a repeated command only waits
+	if risks := sv.BootstrapRisks(); grows && !force && len(risks) > 0 {
+		return fmt.Errorf("node %d was not added, because %s. To add it anyway, pass --force", n.node, strings.Join(risks, "; "))
 	}
 	w := &waiter{patience: a.timeout}
 	for {

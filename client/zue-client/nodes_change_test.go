@@ -38,12 +38,12 @@ func TestAddReplaceRemove(t *testing.T) {
 		return runCommand(t.Context(), nil, append([]string{"cluster", command, "--nodes", "127.0.0.1:" + port}, args...)...)
 	}
 	for range 2 {
-		got := cluster("add", "2", second)
+		got := cluster("add", "2", second, "--force")
 		require.Equal(t, ok("node 2 has joined, and has all records. It becomes a voter together with the next node that you add, "+
 			"because 2 voters tolerate no more failures than 1\n"), got)
 	}
 	for range 2 {
-		require.Equal(t, ok("node 3 has joined; voters: 1, 2, 3\n"), cluster("add", "3", third))
+		require.Equal(t, ok("node 3 has joined; voters: 1, 2, 3\n"), cluster("add", "3", third, "--force"))
 	}
 	require.Equal(t, ok(`{"node":2,"voter":true,"voters":[1,2,3]}`+"\n"), cluster("add", "2", second, "--json"))
 
@@ -72,8 +72,8 @@ func TestReplaceFirstNode(t *testing.T) {
 	port, first := startServer(t, "a")
 	second, _ := startNewNode(t, 2)
 	third, _ := startNewNode(t, 3)
-	require.Equal(t, exitOK, runCommand(t.Context(), nil, "cluster", "add", "--nodes", "127.0.0.1:"+port, "2", second).code)
-	require.Equal(t, exitOK, runCommand(t.Context(), nil, "cluster", "add", "--nodes", "127.0.0.1:"+port, "3", third).code)
+	require.Equal(t, exitOK, runCommand(t.Context(), nil, "cluster", "add", "--force", "--nodes", "127.0.0.1:"+port, "2", second).code)
+	require.Equal(t, exitOK, runCommand(t.Context(), nil, "cluster", "add", "--force", "--nodes", "127.0.0.1:"+port, "3", third).code)
 	require.NoError(t, first.Stop(t.Context()))
 	fresh, _ := startNewNode(t, 1)
 	require.Equal(t, ok("node 1 has joined; voters: 1, 2, 3\n"), runCommand(t.Context(), nil, "cluster", "replace", "--nodes", second, "1", fresh))
@@ -99,7 +99,7 @@ func TestAddFails(t *testing.T) {
 	require.Equal(t, "standalone", first.Status().Role, fmt.Sprintf("%+v", first.Status().Cluster))
 
 	secret, _ := startNewNode(t, 2, []byte("secret")...)
-	got := runCommand(t.Context(), nil, "cluster", "add", "--nodes", "127.0.0.1:"+port, "2", secret, "--timeout", "2s")
+	got := runCommand(t.Context(), nil, "cluster", "add", "--force", "--nodes", "127.0.0.1:"+port, "2", secret, "--timeout", "2s")
 	require.Equal(t, exitFailed, got.code)
 	require.Contains(t, got.stderr, "node 2 has not joined: node 1, the leader, cannot connect to it (node 2 has a cluster secret, but node 1 has none: give all nodes the same secret)")
 }
@@ -113,10 +113,38 @@ func TestAddGivesUpWithoutCluster(t *testing.T) {
 	defer cancel()
 	ended := make(chan result, 1)
 	go func() {
-		ended <- runCommand(ctx, nil, "cluster", "add", "--nodes", "127.0.0.1:"+port, "2", neverJoins, "--timeout", "2s")
+		ended <- runCommand(ctx, nil, "cluster", "add", "--force", "--nodes", "127.0.0.1:"+port, "2", neverJoins, "--timeout", "2s")
 	}()
 	require.Eventually(t, func() bool { return len(first.Status().Cluster.Nodes) == 2 }, time.Minute, time.Millisecond)
 	require.NoError(t, first.Stop(t.Context()))
 	require.Equal(t, exitFailed, (<-ended).code)
 	require.NoError(t, ctx.Err(), "the command has waited for ever")
+}
+
+func TestAddRefusesWhileMemberWouldBootstrap(t *testing.T) {
+	t.Parallel()
+	const risk = "node 1 would start a new, empty cluster if it lost its disk: restart it with --join 1"
+	for _, force := range []bool{false, true} {
+		dir := t.TempDir()
+		_, first := startServerIn(t, dir)
+		second, _ := startNewNode(t, 2)
+		run := func(args ...string) result {
+			return runCommand(t.Context(), nil, append(args, "--nodes", first.Addr().String())...)
+		}
+		require.NotContains(t, run("doctor").stdout, risk)
+		got := run("cluster", "add", "2", second)
+		require.Equal(t, exitFailed, got.code)
+		require.Contains(t, got.stderr, risk)
+		require.Len(t, first.Status().Cluster.Nodes, 1)
+
+		if force {
+			require.Equal(t, exitOK, run("cluster", "add", "2", second, "--force").code)
+			require.Contains(t, run("doctor").stdout, risk)
+			continue
+		}
+		require.NoError(t, first.Stop(t.Context()))
+		first = member.Start(t, zueserver.MemberOptions{Dir: dir, Join: true, Self: 1})
+		require.Equal(t, exitOK, run("cluster", "add", "2", second).code)
+		require.NotContains(t, run("doctor").stdout, risk)
+	}
 }

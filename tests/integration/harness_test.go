@@ -199,5 +199,5 @@ func (s *server) await(pattern, command string, args ...string) (r harness.Resul
 // add adds the server other to the cluster of s.
 func (s *server) add(id int, other *server) {
 	s.t.Helper()
-	s.client("cluster add", fmt.Sprint(id), other.Address())
+	s.client("cluster add", fmt.Sprint(id), other.Address(), "--force")
 }

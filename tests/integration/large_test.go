@@ -118,7 +118,7 @@ func (n *largeNode) measureCopies() {
 	other.Start("/bin/sh", "-c", `ulimit -n 1024; exec "$@"`, "sh")
 	other.Await(`msg=listening`)
 	t.Logf("copy to a new node, which has %[2]s: %[1]v", median(1, func() {
-		result := harness.RunClient(t, nil, "cluster", "add", "--nodes", n.Address(), "2", other.Address())
+		result := harness.RunClient(t, nil, "cluster", "add", "--force", "--nodes", n.Address(), "2", other.Address())
 		require.Contains(t, result.Stdout, "has all records", result.Stderr)
 	}), other.usage())
 	require.NoError(t, n.c.Remove(ctx, 2))

@@ -258,7 +258,7 @@ func TestUsersSurviveRebuilds(t *testing.T) {
 
 	// A new node knows no users before it has joined.
 	joining := startServer(t, filepath.Join(files, "joining"), "--join", "3", "--cluster-secret-file", secret)
-	require.Contains(t, asRoot("cluster", "add", "--nodes", s.Address(), "3", joining.Address()), "node 3 has joined")
+	require.Contains(t, asRoot("cluster", "add", "--force", "--nodes", s.Address(), "3", joining.Address()), "node 3 has joined")
 }
 
 // A server finishes a replacement of its log that was interrupted while the files were moved.

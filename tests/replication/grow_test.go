@@ -2,6 +2,7 @@ package replication
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -56,7 +57,9 @@ func (c *cluster) must(command string, args ...string) {
 	c.t.Log(r.Stdout)
 }
 
-func (c *cluster) addNode(id int) { c.must("add", strconv.Itoa(id), c.nodes[id-1].Address()) }
+func (c *cluster) addNode(id int) {
+	c.must("add", strconv.Itoa(id), c.nodes[id-1].Address(), "--force") // node 1 has no --join
+}
 
 // checkOnly checks the load, for a cluster that has only these nodes.
 func (l *load) checkOnly(nodes ...*node) {
@@ -132,6 +135,28 @@ func TestLostDisksAfterGrowth(t *testing.T) {
 	l.checkOnly(c.nodes...)
 }
 
+// The first server loses its disk, and starts without --join. It stops, and names the command that brings it back.
+func TestLostDiskWithUnchangedCommand(t *testing.T) {
+	t.Parallel()
+	c := newServers(t, 3)
+	c.addNode(2)
+	c.addNode(3)
+	first := c.nodes[0]
+	first.Kill()
+	first.Wipe()
+	for range 2 {
+		ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
+		out, err := exec.CommandContext(ctx, harness.Server, strconv.Itoa(first.Port), first.Dir).CombinedOutput()
+		cancel()
+		require.Error(t, err)
+		require.Contains(t, string(out), "zue-server rejoin "+first.Dir)
+	}
+	out, err := exec.Command(harness.Server, "rejoin", first.Dir).CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	first.Start()
+	c.waitHealthy()
+}
+
 // The leader or the new node is killed while the nodes change. Afterwards, the same command completes the change, and
 // no acknowledged record is lost.
 func TestKillWhileNodesChange(t *testing.T) {
@@ -160,8 +185,8 @@ func TestKillWhileNodesChange(t *testing.T) {
 				})
 				l.waitAppends(20)
 			}
-			change(c.nodes[1], "add", "2", c.nodes[1].Address())
-			change(c.nodes[2], "add", "3", c.nodes[2].Address())
+			change(c.nodes[1], "add", "2", c.nodes[1].Address(), "--force")
+			change(c.nodes[2], "add", "3", c.nodes[2].Address(), "--force")
 			c.nodes[1].Kill()
 			fresh := c.newNode(2)
 			change(fresh, "replace", "2", fresh.Address())
