@@ -38,6 +38,9 @@ func (c *Cluster) join(ctx context.Context, id core.NodeID, command string) erro
 	} else if !founded {
 		return errors.New("no node of the cluster is running: start the cluster with \"zue-deploy up\"")
 	}
+	if err := c.prepareGrowth(ctx); err != nil {
+		return err
+	}
 	if !n.member || n.settings == nil { // a member need not restart
 		if err := c.installNew(ctx, n); err != nil {
 			return err
@@ -57,6 +60,24 @@ func (c *Cluster) join(ctx context.Context, id core.NodeID, command string) erro
 		return err
 	}
 	c.event(nil, "joined", "%s", strings.TrimSpace(out))
+	return nil
+}
+
+// prepareGrowth restarts a server that has started the cluster alone with --join. With its cluster.conf of one node, it would start
+// a new cluster after losing its disk.
+func (c *Cluster) prepareGrowth(ctx context.Context) error {
+	for _, n := range c.choose(func(n *node) bool { return running(n) && n.member && !n.joined() }) {
+		v, err := c.lookFrom(ctx, n)
+		if err != nil {
+			return err
+		}
+		if own := v.Node(uint16(n.ID)); own == nil || own.Status == nil || !own.Status.BootstrapsAlone {
+			continue
+		}
+		if err := c.update(ctx, n, true, nil, nil); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 

@@ -114,8 +114,9 @@ func (n *node) files(join bool, founders []byte) []file {
 	if !n.packaged {
 		files = append(files, file{unitPath, packaging.Unit, 0o644})
 	}
+	// Without RequiresMountsFor, a server whose volume fails to mount would start in the empty mount point.
 	return append(files,
-		file{dropInPath, fmt.Appendf(nil, "%s[Service]\nReadWritePaths=%s\n", header, n.Dir), 0o644},
+		file{dropInPath, fmt.Appendf(nil, "%s[Unit]\nRequiresMountsFor=%s\n[Service]\nReadWritePaths=%s\n", header, path.Join(n.Dir, "data"), n.Dir), 0o644},
 		file{settingsPath, settings, 0o640}) // the last one: from now on, the machine counts as set up
 }
 

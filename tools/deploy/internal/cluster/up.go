@@ -85,6 +85,10 @@ func (c *Cluster) found(ctx context.Context) error {
 	if err := c.unreachable(); err != nil {
 		return fmt.Errorf("the first start needs all machines: %w", err)
 	}
+	if joined := c.choose((*node).joined); len(joined) > 0 {
+		return fmt.Errorf("%v was a member of a cluster, but no machine has that cluster's log: mount the data volumes, or restore a backup. "+
+			"To start an empty cluster instead, run \"zue-deploy down\", and delete %s on all machines", joined[0], settingsPath)
+	}
 	founders, err := c.inv.founders()
 	if err != nil {
 		return err
