@@ -713,7 +713,7 @@ func (n *Node) Nodes(ctx context.Context) ([]core.Node, error) {
 }
 
 // Judge compares the claim of another node with this node's log: see [core.Core.Judge]. It also returns the id of this node's cluster.
-func (n *Node) Judge(ctx context.Context, claim core.Claim) (verdict core.Verdict, cluster uint64, err error) {
+func (n *Node) Judge(ctx context.Context, claim core.PeerClaim) (verdict core.Verdict, cluster uint64, err error) {
 	type judgement struct {
 		verdict core.Verdict
 		cluster uint64

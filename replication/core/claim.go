@@ -2,15 +2,15 @@ package core
 
 import "github.com/zue-log/zue/replication/internal/planted"
 
-// Claim is what a node says about its cluster when it connects to the address of a member.
-type Claim struct {
+// PeerClaim is what a node says about its cluster when it connects to the address of a member.
+type PeerClaim struct {
 	// Cluster is the id of the node's cluster, or 0 if it is in none.
 	Cluster uint64
 	// ListIndex is the index of the newest committed list of nodes that it knows.
 	ListIndex uint64
 }
 
-// Verdict says what a [Claim] reveals about the log of the node that receives it.
+// Verdict says what a [PeerClaim] reveals about the log of the node that receives it.
 type Verdict int
 
 // The results of [Core.Judge].
@@ -27,7 +27,7 @@ const (
 
 // Judge compares the claim of another node with this node's log. It changes nothing, because only the caller knows whether the other
 // node is authentic, and has reached the right address. See docs/internals/bootstrap.md.
-func (c *Core) Judge(claim Claim) Verdict {
+func (c *Core) Judge(claim PeerClaim) Verdict {
 	if claim.Cluster == 0 || c.st.phase < phaseActive {
 		return VerdictNone
 	}

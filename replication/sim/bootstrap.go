@@ -32,10 +32,10 @@ func (n *node) snapshotIfSolo() {
 }
 
 // claims returns what the other members say when they connect to this node.
-func (n *node) claims() (claims []core.Claim) {
+func (n *node) claims() (claims []core.PeerClaim) {
 	for _, other := range n.running() {
 		if s := other.core.Status(); other != n && s.Role != core.RoleWaiting {
-			claims = append(claims, core.Claim{Cluster: s.Cluster, ListIndex: s.ListIndex})
+			claims = append(claims, core.PeerClaim{Cluster: s.Cluster, ListIndex: s.ListIndex})
 		}
 	}
 	return claims

@@ -88,7 +88,7 @@ func (c *Cluster) judge(hello wire.PeerHello) error {
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, nodeTimeout)
 	defer cancel()
-	verdict, own, err := c.node.Judge(ctx, core.Claim{Cluster: hello.Cluster, ListIndex: hello.ListIndex})
+	verdict, own, err := c.node.Judge(ctx, core.PeerClaim{Cluster: hello.Cluster, ListIndex: hello.ListIndex})
 	if err != nil || verdict == core.VerdictUndecided {
 		return fmt.Errorf("node %d is starting, stopping or busy", c.o.Self)
 	}
