@@ -54,6 +54,7 @@ type Base struct {
 type manifest struct {
 	document
 	Cluster   Cluster `json:"cluster"`
+	Origin    Cluster `json:"origin,omitzero"`
 	End       place   `json:"end"`
 	Confirmed uint64  `json:"confirmed"`
 	Files     []file  `json:"files"`
@@ -86,6 +87,9 @@ func (b *Base) Size() (bytes int64) {
 	}
 	return bytes
 }
+
+// Origin returns BaseOptions.Origin, or 0 if the manifest is damaged.
+func (b *Base) Origin() Cluster { return b.manifest.Origin }
 
 func (b *Base) readable() bool { return b.manifest.Version != 0 }
 
@@ -215,6 +219,8 @@ type BaseOptions struct {
 	// Cluster and Time describe the base. Time must not be before the snapshot.
 	Cluster Cluster
 	Time    time.Time
+	// Origin is the cluster whose log zue-client backs up, if Cluster is 0.
+	Origin Cluster
 	// Confirmed is an index up to which the repository could restore before the snapshot, or 0.
 	Confirmed uint64
 	// IfChanged writes no manifest if the newest base has the same files.
@@ -234,10 +240,15 @@ func (c *Contents) WriteBase(ctx context.Context, source Source, o BaseOptions) 
 	if err := errors.Join(c.CheckOwner(o.Cluster), source.Check()); err != nil {
 		return nil, 0, err
 	}
+	// Otherwise the backups of an empty new cluster would push out those of the cluster that it has replaced.
+	if newest := c.newest(); newest != nil && newest.manifest.Origin != o.Origin {
+		return nil, 0, fmt.Errorf("%w: it has backups of cluster %s, and this server belongs to cluster %s; choose another directory or prefix",
+			ErrForeign, newest.manifest.Origin, o.Origin)
+	}
 	at := o.Time.UTC().Truncate(time.Millisecond)
 	base = &Base{Name: fmt.Sprintf("%06d-%s", c.lastNumber+1, at.Format(timeFormat)), Time: at, Cluster: o.Cluster, number: c.lastNumber + 1}
 	w := baseWriter{contents: c, source: &source, base: base, reusable: c.reusable()}
-	base.manifest = manifest{document: document{version}, Cluster: o.Cluster, Confirmed: o.Confirmed}
+	base.manifest = manifest{document: document{version}, Cluster: o.Cluster, Origin: o.Origin, Confirmed: o.Confirmed}
 	if err := w.plan(); err != nil {
 		return nil, 0, err
 	}

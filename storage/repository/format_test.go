@@ -114,6 +114,8 @@ func useAll(t *testing.T, b bucket.Bucket, original *fixture) {
 		return
 	}
 	c.Ranges()
+	_ = c.ChooseHistory(ctx, "", Transfer{})
+	_, _ = c.VisitLater(ctx, 5, func(*storage.Entry) {})
 	_, _ = c.Verify(ctx, Transfer{})
 	_, _ = c.FindDeletion(ctx, func([]byte) bool { return true })
 	for _, p := range []Point{{}, {Offset: 17}, {Time: minute(5)}, {Base: firstBase}} {

@@ -113,6 +113,13 @@ func (c *Contents) Plan(p Point) (*Plan, error) {
 	return plan, nil
 }
 
+// PlanRange returns the plan whose log passes through all points of a result of [Contents.Ranges].
+func (c *Contents) PlanRange(r Range) *Plan {
+	plan := &Plan{Base: r.Bases[0], bucket: c.bucket}
+	plan.Pieces, plan.End = c.pieces.follow(plan.Base.End)
+	return plan
+}
+
 // inside returns the plan for a point inside a base.
 func (c *Contents) inside(base *Base) (*Plan, error) {
 	if base.Err != nil {
@@ -228,22 +235,18 @@ func (p *Plan) Fetch(ctx context.Context, fsys vfs.FS, dir string, t Transfer) e
 	return cmp.Or(err, fsys.SyncDir(dir))
 }
 
-// Verify reads all segments, pieces and tiered objects, and checks them, their entries, and that the pieces continue the log. It returns
+// Verify reads all segments and pieces, and checks them, their entries, and that the pieces continue the log. It returns
 // [Contents.Problems], and an error for each further object that is damaged. It marks these in c, so that later ranges and plans avoid them.
 func (c *Contents) Verify(ctx context.Context, t Transfer) (problems []error, err error) {
 	files := c.undamaged()
-	found, starts := make([]error, len(files)), make([]storage.Place, len(files))
-	err = t.each(ctx, len(files), func(ctx context.Context, i int) error {
+	starts := make([]storage.Place, len(files))
+	found, err := t.findDamage(ctx, len(files), func(ctx context.Context, i int) error {
 		f := &files[i]
-		found[i] = t.get(ctx, c.bucket, f.Key, f.Size, func(r io.Reader) error {
+		return t.get(ctx, c.bucket, f.Key, f.Size, func(r io.Reader) error {
 			segment := bufio.NewReader(r)
 			starts[i] = peekStart(segment)
 			return inspect.CheckSegment(f.name, f.Size, segment)
 		})
-		if isDamage(found[i]) {
-			return nil
-		}
-		return found[i]
 	})
 	if err != nil {
 		return nil, err
@@ -268,11 +271,7 @@ func (c *Contents) Verify(ctx context.Context, t Transfer) (problems []error, er
 	if err != nil {
 		return nil, err
 	}
-	changed, err := c.verifyTiered(ctx, t)
-	if err != nil {
-		return nil, err
-	}
-	return slices.Concat(problems, forks, changed), nil
+	return append(problems, forks...), nil
 }
 
 // peekStart returns the place before the first entry of a segment, or the zero place after an error. The next reader gets that error, too.
@@ -300,6 +299,9 @@ func (c *Contents) findForks(ctx context.Context, startOf map[string]storage.Pla
 			continues := startOf[p.Key()] == at
 			if p.Before < at.Index {
 				_, err := p.excerpt(ctx, c.bucket, at, Transfer{})
+				if isDamage(err) { // it has expired since it was read
+					return append(forks, err), nil
+				}
 				if err != nil && !errors.Is(err, storage.ErrCorrupt) {
 					return nil, err
 				}

@@ -224,3 +224,31 @@ func TestVerifyFindsPiecesOfAnotherHistory(t *testing.T) {
 		require.Equal(t, f.place(35), c.Ranges()[0].End)
 	}
 }
+
+func TestChooseHistory(t *testing.T) {
+	for _, twinEnd := range []uint64{38, 40, 42} { // a plan would silently take the longer one
+		f := example(t)
+		require.NoError(t, f.survey().ChooseHistory(t.Context(), "", Transfer{}))
+		twin := newFixture(t, f.cluster, storage.MinSegmentBytes)
+		require.Equal(t, f.place(35), twin.place(35))
+		twin.memory, twin.padding = f.memory, 1
+		twin.piece(35, twinEnd, 35)
+		twin.head(twinEnd)
+		f.piece(35, 40, 35)
+		f.base(41, 40)
+		f.piece(40, 45, 40)
+		var fork *ForkError
+		require.ErrorAs(t, f.survey().ChooseHistory(t.Context(), "", Transfer{}), &fork)
+		require.Len(t, fork.Histories, 2)
+		for named, end := range map[storage.Place]storage.Place{f.place(40): f.place(45), twin.place(twinEnd): twin.place(twinEnd)} {
+			c := f.survey()
+			require.NoError(t, c.ChooseHistory(t.Context(), historyID(named), Transfer{}))
+			problems, err := c.Verify(t.Context(), Transfer{})
+			require.NoError(t, err)
+			require.Empty(t, problems)
+			plan, err := c.Plan(Point{})
+			require.NoError(t, err)
+			require.Equal(t, end, plan.End)
+		}
+	}
+}

@@ -11,9 +11,7 @@ import (
 	"io"
 	"io/fs"
 	"iter"
-	"maps"
 	"math"
-	"slices"
 	"time"
 
 	"github.com/zue-log/zue/storage/batch"
@@ -392,21 +390,4 @@ func (s TieredSizes) Bytes() (bytes int64) {
 		bytes += size
 	}
 	return bytes
-}
-
-// verifyTiered reads all tiered objects, and returns an error for each changed one. Only the log knows whether one is missing.
-func (c *Contents) verifyTiered(ctx context.Context, t Transfer) (problems []error, err error) {
-	ids := slices.SortedFunc(maps.Keys(c.tiered), TieredID.Compare)
-	problems = make([]error, len(ids))
-	err = t.each(ctx, len(ids), func(ctx context.Context, i int) error {
-		err := t.get(ctx, c.bucket, ids[i].Key(), c.tiered[ids[i]], discard)
-		if errors.Is(err, ErrChanged) {
-			problems[i] = err
-		}
-		if isDamage(err) { // the leader may have deleted it since the survey
-			return nil
-		}
-		return err
-	})
-	return slices.DeleteFunc(problems, func(err error) bool { return err == nil }), err
 }

@@ -165,7 +165,7 @@ func TestSurveyOfTiered(t *testing.T) {
 	require.ErrorIs(t, TieredSizes{o.TieredID: 1}.Check(o), ErrChanged)
 
 	verify := func() []error {
-		problems, err := c.Verify(t.Context(), Transfer{})
+		problems, err := CheckUnrecorded(t.Context(), f.memory, c.Tiered(), Transfer{})
 		require.NoError(t, err)
 		return problems
 	}
@@ -175,6 +175,26 @@ func TestSurveyOfTiered(t *testing.T) {
 	require.ErrorIs(t, verify()[0], ErrChanged)
 	delete(f.objects, o.Key())
 	require.Empty(t, verify(), "the leader may delete an object after the survey")
+}
+
+func TestCheckTieredFindsEachChangedByte(t *testing.T) {
+	m := newMemory()
+	o := writeTiered(t, m)
+	check := func() error {
+		damage, err := CheckTiered(t.Context(), m, []Tiered{*o}, Transfer{})
+		require.NoError(t, err)
+		return damage[0]
+	}
+	require.NoError(t, check())
+	data := m.objects[o.Key()]
+	for i := range data {
+		data[i] ^= 1
+		require.ErrorIs(t, check(), ErrChanged, "byte %d", i)
+		data[i] ^= 1
+	}
+	data[40] ^= 1
+	m.objects[o.Key()] = sealed(o.Key(), data[:o.Size])
+	require.ErrorIs(t, check(), ErrChanged, "its own checksum is right, but it is not the object that the log has recorded")
 }
 
 // FuzzTiered reads any contents. It first corrects their checksums, so that the parsers see them.
