@@ -28,6 +28,7 @@ const (
 //
 // A Backup has its own connection. Its methods may be called concurrently.
 type Backup struct {
+	client  *Client
 	address string
 	conn    net.Conn
 	stall   time.Duration
@@ -43,7 +44,7 @@ type Backup struct {
 // The error is an [*OpError]. Its cause is a *wire.Error of code [wire.CodeOverloaded] if the server has too many backups
 // or is still starting, and [wire.CodeLogFull] if its disk is almost full. Backup does not retry.
 func (c *Client) Backup(ctx context.Context) (*Backup, error) {
-	b := &Backup{address: c.Address(), stall: c.opts.StallTimeout}
+	b := &Backup{client: c, address: c.Address(), stall: c.opts.StallTimeout}
 	dialling, cancel := context.WithTimeout(ctx, c.opts.DialTimeout)
 	defer cancel()
 	var err error
@@ -94,6 +95,17 @@ func (b *Backup) receiveFiles() (more bool, err error) {
 
 // EndOffset returns the global offset after the last record of the backup.
 func (b *Backup) EndOffset() uint64 { return b.end }
+
+// ClusterID asks the server for the id of its cluster, in 16 hexadecimal digits. The backup's [Client] must still be open.
+func (b *Backup) ClusterID(ctx context.Context) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, b.stall)
+	defer cancel()
+	st, err := b.client.Status(ctx)
+	if err != nil || st.Cluster == nil {
+		return "", err
+	}
+	return st.Cluster.ID, nil
+}
 
 // Address returns the address of the server.
 func (b *Backup) Address() string { return b.address }

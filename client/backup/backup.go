@@ -12,6 +12,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"sync/atomic"
 	"time"
@@ -29,6 +30,9 @@ const (
 	// parallel is the number of segments that are written at a time.
 	parallel = 4
 )
+
+// ErrBehind says that a server does not have all records of an earlier backup.
+var ErrBehind = errors.New("the server's log ends before that of an earlier backup")
 
 var errInUse = errors.New("another backup to this directory is running")
 
@@ -117,10 +121,15 @@ func (c *counter) Write(p []byte) (int, error) {
 //
 // A directory is locked during the call. In other buckets, calls must not overlap: one of them may fail, or leave a backup that lacks objects.
 //
-// Errors: *DamageError, [repository.ErrForeign] if a server uploads to the bucket, and errors of the bucket and of [client.Backup.ReadAt].
+// Errors: *DamageError, [ErrBehind], [repository.ErrForeign] if a server uploads to the bucket or it has backups of another cluster,
+// and errors of the bucket and of [client.Backup.ReadAt].
 func ToBucket(ctx context.Context, from *client.Backup, to bucket.Bucket, o Options) (Result, error) {
 	began := time.Now()
 	source, err := sourceOf(ctx, from)
+	if err != nil {
+		return Result{}, err
+	}
+	origin, err := clusterOf(ctx, from)
 	if err != nil {
 		return Result{}, err
 	}
@@ -135,9 +144,12 @@ func ToBucket(ctx context.Context, from *client.Backup, to bucket.Bucket, o Opti
 	if err != nil {
 		return Result{}, err
 	}
+	if err := checkAhead(contents, from, origin); err != nil {
+		return Result{}, fmt.Errorf("write to %s: %w", to, err)
+	}
 	count := &counter{report: o.Progress}
 	base, sent, err := contents.WriteBase(ctx, source, repository.BaseOptions{
-		Transfer: repository.Transfer{Parallel: parallel, Progress: count.add}, Time: began, Sending: count.begin,
+		Transfer: repository.Transfer{Parallel: parallel, Progress: count.add}, Time: began, Origin: origin, Sending: count.begin,
 	})
 	if err != nil {
 		return Result{}, blame(from, fmt.Errorf("write to %s: %w", to, err))
@@ -157,6 +169,27 @@ func ToBucket(ctx context.Context, from *client.Backup, to bucket.Bucket, o Opti
 	return r, nil
 }
 
+func clusterOf(ctx context.Context, from *client.Backup) (cluster repository.Cluster, err error) {
+	id, err := from.ClusterID(ctx)
+	if err != nil {
+		return 0, err
+	}
+	err = cluster.UnmarshalText([]byte(id))
+	return cluster, err
+}
+
+// checkAhead refuses a backup that has fewer records than an earlier one of its cluster. A restore would prefer the new backup, and
+// Options.Keep would remove the only copy of the later records.
+func checkAhead(contents *repository.Contents, from *client.Backup, origin repository.Cluster) error {
+	for _, base := range contents.Bases {
+		if base.Origin() == origin && base.End.Offset > from.EndOffset() {
+			return fmt.Errorf("%w, at global offset %d instead of %d: if the node lags, try again later; "+
+				"if its disk was rolled back, restore backup %s, or choose another directory", ErrBehind, from.EndOffset(), base.End.Offset, base.Name)
+		}
+	}
+	return nil
+}
+
 func pathOf(b bucket.Bucket, base *repository.Base) string { return b.String() + "/" + base.Key() }
 
 // firstKept returns the position of the oldest of the last keep undamaged bases. If keep is 0, that is the oldest of all.
@@ -173,6 +206,10 @@ func firstKept(bases []*repository.Base, keep int) int {
 
 // lock creates a directory if necessary, and locks it.
 func lock(dir string) (unlock func(), err error) {
+	// "zue-server restore" would take such a directory for its backups, and ignore the newer log in it.
+	if info, err := os.Stat(filepath.Join(dir, "state")); err == nil && !info.IsDir() {
+		return nil, fmt.Errorf("%s is a data directory: choose another directory, preferably on another disk", dir)
+	}
 	if err := (vfs.OS{}).MkdirAll(dir); err != nil {
 		return nil, err
 	}

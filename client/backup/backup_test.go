@@ -249,3 +249,36 @@ func TestToArchive(t *testing.T) {
 type failingWriter struct{ err error }
 
 func (w failingWriter) Write([]byte) (int, error) { return 0, w.err }
+
+// A server that has lost its disk starts as a new, empty cluster. Its nightly backups must not push out those of the old cluster.
+func TestBackupOfAnotherClusterIsRefused(t *testing.T) {
+	old, data := start(t)
+	appendRecords(t, old, 1)
+	dir := t.TempDir()
+	r, err := toDirectory(t, old, dir, Options{})
+	require.NoError(t, err)
+	other, _ := start(t)
+	appendRecords(t, other, 5)
+	_, err = toDirectory(t, other, dir, Options{Keep: 1})
+	require.ErrorIs(t, err, repository.ErrForeign)
+	verify(t, r.Path, 1)
+
+	_, err = toDirectory(t, old, data, Options{})
+	require.ErrorContains(t, err, "is a data directory")
+}
+
+// After a rollback of the server's disk, an older backup has the only copy of the later records.
+func TestBackupOfShorterLogIsRefused(t *testing.T) {
+	c, _ := start(t)
+	appendRecords(t, c, 1)
+	behind, err := c.Backup(t.Context())
+	require.NoError(t, err)
+	defer behind.Close()
+	appendRecords(t, c, 1)
+	dir := t.TempDir()
+	ahead, err := toDirectory(t, c, dir, Options{})
+	require.NoError(t, err)
+	_, err = ToBucket(t.Context(), behind, bucket.Dir{Path: dir}, Options{Keep: 1})
+	require.ErrorIs(t, err, ErrBehind)
+	verify(t, ahead.Path, 2)
+}

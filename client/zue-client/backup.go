@@ -27,7 +27,7 @@ func (a *app) backupCommand() *cobra.Command {
 	var keep int
 	cmd := &cobra.Command{
 		Use:   "backup <directory|s3://name/prefix|file.tar|->",
-		Short: "Back up all topics, or list and verify backups",
+		Short: "Back up all topics, or list backups",
 		Long: `backup copies the log of one server while it is in use. Any node of a cluster will do. Copied records are
 verified. "zue-server restore" makes a new server from a backup. For a continuous backup, start the servers with
 --bucket instead. The records that a tiered topic has moved to that bucket are not in the backup.
@@ -60,7 +60,7 @@ complete. If the name ends with .tar, or is -, backup writes a whole tar archive
 		}),
 	}
 	cmd.Flags().IntVar(&keep, "keep", 0, "then remove all but this `number` of backups (default all)")
-	cmd.AddCommand(a.backupListCommand(), a.backupVerifyCommand())
+	cmd.AddCommand(a.backupListCommand(), backupVerifyCommand())
 	return cmd
 }
 

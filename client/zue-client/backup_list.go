@@ -4,17 +4,16 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/spf13/cobra"
 
-	"github.com/zue-log/zue/internal/progress"
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// parallelReads is the number of objects that are read at a time. Each one takes up to 10 MiB of memory.
+// parallelReads is the number of manifests that are read at a time.
 const parallelReads = 8
 
 func (a *app) backupListCommand() *cobra.Command {
@@ -22,23 +21,21 @@ func (a *app) backupListCommand() *cobra.Command {
 		Use:   "list <directory|s3://name/prefix>",
 		Short: "List what can be restored",
 		Long: `list shows the bases in a bucket or a directory, and the times to which a restore can go. It needs no server. It
-notices missing objects, but does not read the others. The exit code is 1 if it has found damage.`,
+notices missing segments, and then exits with code 1. Only "zue-server verify" reads the objects, and checks tiered records.`,
 		Example: "  zue-client backup list s3://backups/zue",
 		Args:    wantArgs("location"),
-		RunE:    func(cmd *cobra.Command, args []string) error { return a.listBackups(cmd.Context(), args[0], false) },
+		RunE:    func(cmd *cobra.Command, args []string) error { return a.listBackups(cmd.Context(), args[0]) },
 	}
 }
 
-func (a *app) backupVerifyCommand() *cobra.Command {
+// backupVerifyCommand only names the right command. Without it, "backup verify" would write a backup to the directory "verify".
+func backupVerifyCommand() *cobra.Command {
 	return &cobra.Command{
-		Use:   "verify <directory|s3://name/prefix>",
-		Short: "Read and check all backups",
-		Long: `verify is like list, but also downloads each object, and checks it and its records. It needs no server, and no room
-on the disk. The exit code is 1 if an object is missing or damaged. Delete a damaged object in segments/: then the
-next backup sends its segment again.`,
-		Example: "  zue-client backup verify s3://backups/zue",
-		Args:    wantArgs("location"),
-		RunE:    func(cmd *cobra.Command, args []string) error { return a.listBackups(cmd.Context(), args[0], true) },
+		Use:    "verify",
+		Hidden: true,
+		RunE: func(*cobra.Command, []string) error {
+			return program.Usagef(`nothing was verified: run "zue-server verify <location>", which reads all backups and their tiered records`)
+		},
 	}
 }
 
@@ -52,7 +49,6 @@ type backupListing struct {
 	// Tiered counts the objects with tiered records, even if only a restore to an earlier time needs them. Bytes includes them.
 	Tiered      int      `json:"tiered_objects,omitempty"`
 	TieredBytes int64    `json:"tiered_bytes,omitempty"`
-	Verified    bool     `json:"verified"`
 	Problems    []string `json:"problems"`
 }
 
@@ -72,7 +68,7 @@ type listedRange struct {
 	EndOffset  uint64    `json:"end_offset"`
 }
 
-func (a *app) listBackups(ctx context.Context, name string, verify bool) error {
+func (a *app) listBackups(ctx context.Context, name string) error {
 	name, _ = repository.CutBase(name)
 	b, err := a.openBackups(ctx, name)
 	if err != nil {
@@ -87,17 +83,8 @@ func (a *app) listBackups(ctx context.Context, name string, verify bool) error {
 		return err
 	}
 	problems := contents.Problems()
-	if verify {
-		var read atomic.Int64
-		stopProgress := progress.Start(a.stderr, "verifying", "", contents.Size(), read.Load)
-		problems, err = contents.Verify(ctx, repository.Transfer{Parallel: parallelReads, Progress: func(bytes int) { read.Add(int64(bytes)) }})
-		stopProgress()
-		if err != nil {
-			return err
-		}
-	}
 	l := newBackupListing(contents, problems)
-	l.Location, l.Verified = b.String(), verify
+	l.Location = b.String()
 	if err := a.print(l.String(), l); err != nil || len(problems) == 0 {
 		return err
 	}
@@ -151,11 +138,6 @@ func (l *backupListing) String() string {
 	}
 	for _, p := range l.Problems {
 		text += "problem: " + printable(p) + "\n"
-	}
-	if l.Verified && len(l.Problems) == 0 && l.Tiered > 0 {
-		text += "verified: no object is damaged, and no base or piece is missing\n"
-	} else if l.Verified && len(l.Problems) == 0 {
-		text += "verified: no object is missing or damaged\n"
 	}
 	return text
 }

@@ -90,7 +90,7 @@ func TestWrongUsageOfBackup(t *testing.T) {
 		"- --keep 2":           "--keep is for backups in a directory",
 		"d --keep many":        "--keep many: must be a whole number",
 		"list":                 "missing: <location>",
-		"verify d e":           "too many arguments",
+		"list d e":             "too many arguments",
 		"list ftp://d":         "location: must be s3://name/prefix or file:///directory",
 		"s3://k:hidden@b":      "must not have credentials",
 		"verify s3://b?hidden": "must not have credentials",
@@ -104,7 +104,7 @@ func TestWrongUsageOfBackup(t *testing.T) {
 	}
 }
 
-func TestListAndVerifyBackups(t *testing.T) {
+func TestListBackups(t *testing.T) {
 	t.Parallel()
 	port, _ := startServer(t, "first", "second")
 	dir := t.TempDir()
@@ -120,24 +120,18 @@ func TestListAndVerifyBackups(t *testing.T) {
 	for _, location := range []string{dir + "/", "file://" + dir, path} {
 		require.Regexp(t, "^"+dir+` has 2 backups, in .*\n\nbase +time +end offset +size\n(00000[12]-\S+ +\S+Z +2 +.*B\n){2}$`, backup(exitOK, "list", location))
 	}
-	require.Contains(t, backup(exitOK, "verify", dir), "\nverified: no object is missing or damaged\n")
-	require.Regexp(t, `^{"location":"[^"]+","bytes":\d+,"bases":\[{"name":"000001-[^"]+","time":"[^"]+","end_offset":2,"bytes":\d+},.*"verified":true,"problems":\[]}\n$`,
-		backup(exitOK, "verify", dir, "--json"))
+	require.Contains(t, backup(exitUsage, "verify", dir), "zue-server verify")
+	require.Regexp(t, `^{"location":"[^"]+","bytes":\d+,"bases":\[{"name":"000001-[^"]+","time":"[^"]+","end_offset":2,"bytes":\d+},.*"problems":\[]}\n$`,
+		backup(exitOK, "list", dir, "--json"))
 
 	segments, err := filepath.Glob(dir + "/segments/000001*/*")
 	require.NoError(t, err)
-	good, err := os.ReadFile(segments[0])
-	require.NoError(t, err)
-	require.NoError(t, os.WriteFile(segments[0], bytes.Replace(good, []byte("first"), []byte("other"), 1), 0o600))
-	backup(exitOK, "list", dir)
-	require.Regexp(t, `\nproblem: an object is damaged: segments/000001.*\n.* has 1 problem\n$`, backup(exitFailed, "verify", dir))
-
-	require.NoError(t, os.Remove(segments[0])) // as the help says
-	require.Contains(t, backup(exitFailed, "list", dir, "--json"), `"damaged":true}],"restorable":[],"verified":false,"problems":["an object is missing: `)
+	require.NoError(t, os.Remove(segments[0]))
+	require.Contains(t, backup(exitFailed, "list", dir, "--json"), `"damaged":true}],"restorable":[],"problems":["an object is missing: `)
 	backup(exitOK, "--nodes", "127.0.0.1:"+port, dir)
-	require.Regexp(t, `has 1 problem\n$`, backup(exitFailed, "verify", dir))
+	require.Regexp(t, `has 1 problem\n$`, backup(exitFailed, "list", dir))
 	backup(exitOK, "--nodes", "127.0.0.1:"+port, dir, "--keep", "2")
-	backup(exitOK, "verify", dir)
+	backup(exitOK, "list", dir)
 }
 
 func TestListContinuousBackup(t *testing.T) {
@@ -165,8 +159,8 @@ func TestListContinuousBackup(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, repository.WriteHead(t.Context(), b, 7, entries.Last))
 
-	r := runCommand(t.Context(), nil, "backup", "verify", b.Path)
-	require.Regexp(t, `(?s)continuous backup of cluster 0000000000000007, .*\nrestorable: from 2020-01-15T08:00:01Z to \S+Z, global offsets 1 to 3\nverified`, r.stdout)
+	r := runCommand(t.Context(), nil, "backup", "list", b.Path)
+	require.Regexp(t, `(?s)continuous backup of cluster 0000000000000007, .*\nrestorable: from 2020-01-15T08:00:01Z to \S+Z, global offsets 1 to 3\n`, r.stdout)
 	require.NoError(t, os.RemoveAll(b.Path+"/log"))
 	r = runCommand(t.Context(), nil, "backup", "list", b.Path, "--json")
 	require.Equal(t, exitFailed, r.code)
@@ -184,7 +178,23 @@ func TestBackupWithTieredRecords(t *testing.T) {
 		require.Regexp(t, `does not include \d+ B of tiered records, which are only in `+o.Backup.Bucket.String(), r.stderr)
 	}
 	member.Stop(t, m)
-	for _, command := range []string{"list", "verify"} {
-		require.Regexp(t, `\ntiered: \d+ B in 1 object;`, runCommand(t.Context(), nil, "backup", command, o.Backup.Bucket.String()).stdout)
+	require.Regexp(t, `\ntiered: \d+ B in 1 object;`, runCommand(t.Context(), nil, "backup", "list", o.Backup.Bucket.String()).stdout)
+}
+
+func TestAlterAsksBeforeItDeletesTieredRecords(t *testing.T) {
+	t.Parallel()
+	var o zueserver.MemberOptions
+	o.Backup.Bucket = bucket.Dir{Path: t.TempDir()}
+	m := tiered.Start(t, o, 1)
+	alter := func(code int, args string) {
+		r := runCommand(t.Context(), nil, strings.Fields("topic alter default --nodes "+m.Addr().String()+" "+args)...)
+		require.Equal(t, code, r.code, "%s: %s", args, r.stderr)
 	}
+	alter(exitUsage, "remote.storage.enable=false remote.log.delete.on.disable=true")
+	alter(exitUsage, "retention.bytes=1")
+	alter(exitUsage, "retention.ms=7d")
+	alter(exitOK, "retention.ms=7d --yes")
+	alter(exitOK, "retention.ms=8d local.retention.ms=1h remote.storage.enable=true")
+	alter(exitOK, "retention.ms=forever")
+	alter(exitUsage, "retention.ms=")
 }

@@ -17,12 +17,14 @@ import (
 func (a *app) alterTopicCommand() *cobra.Command {
 	var partitions int
 	var name string
+	var yes bool
 	var settings client.Settings
 	cmd := &cobra.Command{
 		Use:   "alter <name> [<setting>=<value>...] [--partitions <number>]",
 		Short: "Change the settings of a topic, or add partitions",
 		Long: `alter changes settings of the topic <name>. Other settings stay as they are. An empty value, as in "retention.ms=",
-means the server's default. "zue-client topic --help" lists the settings.
+means the server's default. "zue-client topic --help" lists the settings. If a shorter retention or the end of
+tiering can delete tiered records, alter asks first, unless you add --yes.
 
 With --partitions, alter adds partitions until the topic has <number>. A topic cannot lose partitions. Most keys
 move to other partitions. So new records of a key are no longer in order with its old records.`,
@@ -45,10 +47,16 @@ move to other partitions. So new records of a key are no longer in order with it
 			return nil
 		},
 		RunE: a.onServer(func(cmd *cobra.Command, s server, _ []string) error {
+			if !yes {
+				if err := a.confirmLossOfTiered(cmd.Context(), s, name, settings); err != nil {
+					return err
+				}
+			}
 			return a.alterTopic(cmd.Context(), s, name, settings, partitions)
 		}),
 	}
 	cmd.Flags().IntVarP(&partitions, "partitions", "p", 0, "`number` of partitions that the topic will have")
+	addYes(cmd, &yes)
 	return cmd
 }
 
