@@ -26,7 +26,7 @@ func (c *Cluster) Bucket() (found []Problem) {
 		add("a restore from the bucket %s lacks the last %s, until a new base is uploaded: let it finish", b.Location, lag(b))
 	}
 	if b.Damage != "" {
-		add(`the bucket %s is damaged (%s): run "zue-client backup verify", and find out what else deletes or changes its objects`, b.Location, b.Damage)
+		add(`the bucket %s is damaged (%s): run "zue-server verify", and find out what else deletes or changes its objects`, b.Location, b.Damage)
 	}
 	return found
 }

@@ -44,16 +44,19 @@ func (s *Source) build(ctx context.Context, dir string) (id core.Identity, err e
 	if err == nil && !s.library() {
 		id, err = core.Refound(log, &s.Former, s.catalog, s.o.Rand, s.o.Now())
 	}
+	if err == nil && !s.library() && s.Carry != nil {
+		err = s.appendCarry(log)
+	}
 	if err = errors.Join(err, log.Close()); err != nil {
 		return id, err
 	}
-	if s.o.Marker != "" {
-		err = CreateMarker(s.o.FS, filepath.Join(dir, s.o.Marker))
+	if s.Carry != nil {
+		err = CreateMarker(s.o.FS, filepath.Join(dir, s.Carry.Marker))
 	}
 	return id, err
 }
 
-// CreateMarker creates an empty file for a new log: see Options.Marker. [Swap] makes its name durable.
+// CreateMarker creates an empty file for a new log: see Carry.Marker. [Swap] makes its name durable.
 func CreateMarker(fsys vfs.FS, path string) error {
 	f, err := fsys.Create(path)
 	if err != nil {

@@ -176,6 +176,9 @@ func (s *Source) has(r *batch.Row, records uint32) {
 	if records < r.Count {
 		s.uncut[r.Partition] = r.Offset + uint64(r.Count-records)
 	}
+	if _, ok := s.firsts[r.Partition]; !ok {
+		s.firsts[r.Partition] = r.Offset
+	}
 	if end, ok := s.ends[r.Partition]; !ok || end != r.Offset {
 		s.whole[r.Partition] = r.Offset
 	}

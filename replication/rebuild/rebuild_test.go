@@ -154,7 +154,7 @@ func contents(t *testing.T, fsys vfs.FS, dir string) map[string]string {
 
 func options(fsys vfs.FS, seed uint64) Options {
 	return Options{
-		FS: fsys, Marker: "marker", SegmentBytes: storage.MinSegmentBytes, Rand: rand.New(rand.NewPCG(seed, 1)),
+		FS: fsys, SegmentBytes: storage.MinSegmentBytes, Rand: rand.New(rand.NewPCG(seed, 1)),
 		Executor: executor.NewManual(time.Unix(1, 0)), // so that the operations of the disk have a fixed order
 	}
 }
@@ -266,7 +266,6 @@ func TestPowerFailure(t *testing.T) {
 			_, err = src.Replace(context.Background(), "data", old)
 			require.NoError(t, err)
 		}
-		require.Contains(t, contents(t, disk, "data"), "marker")
 		s := start(t, disk, "data")
 		require.Equal(t, want, s.records(), "power failure before operation %d", count)
 		s.requireSkipped(producer)

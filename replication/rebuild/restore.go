@@ -104,6 +104,9 @@ func (s *Source) baseEnd() uint64 {
 func (s *Source) beginPieces() {
 	s.inPieces, s.baseOutdated = true, s.Outdated(s.catalog)
 	s.catalog.KeepForgotten()
+	if s.o.needed != nil {
+		s.o.needed.addLive(s)
+	}
 }
 
 // outdated reports whether the log may have aborted batches that the catalog does not know.

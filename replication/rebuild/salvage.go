@@ -3,10 +3,10 @@ package rebuild
 import (
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 
 	"github.com/zue-log/zue/replication/catalog"
-	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -24,8 +24,9 @@ type Losses struct {
 	Unnamed []string
 	// UnknownOutcomes says that transactions may have been aborted in cleaned segments, and no checkpoint says which.
 	UnknownOutcomes bool
-	// UnknownObjects says that lost entries may have recorded objects, and no checkpoint repeats them. Holes lacks the newest objects
-	// of a partition.
+	// UnknownChanges says that lost entries may have created, deleted, trimmed or configured topics, and no checkpoint has the result.
+	UnknownChanges bool
+	// UnknownObjects says that lost entries may have recorded objects, and no checkpoint repeats them. Holes may then be incomplete.
 	UnknownObjects bool
 }
 
@@ -46,6 +47,12 @@ type salvage struct {
 	entry    *storage.Entry // in the last damaged range, or nil
 	torn     []catalog.Transaction
 	outcomes bool // the catalog was complete at some loss
+
+	lostControl bool // guess may have missed a control entry
+	// lostBatch has the index of the last lost entry that is known to have had a batch of each partition. lostAnyBatch is that of the last
+	// lost entry with records of unknown partitions.
+	lostBatch    map[uint32]uint64
+	lostAnyBatch uint64
 }
 
 // Bounds of what the damaged end of a log can have had.
@@ -64,9 +71,10 @@ func (s *Source) PartitionName(partition uint32) string {
 }
 
 func (s *Source) startSalvage(p storage.Place) {
-	s.salvage.guess = catalog.New(core.DefaultMaxPartitions, catalog.DefaultPolicy)
+	s.salvage.guess = newCatalog()
 	s.StartCatalog(s.salvage.guess, p, s.state.Keep, s.First.Offset)
 	s.salvage.salvager, s.salvage.outcomes = catalog.NewSalvager(s.salvage.guess), false
+	s.salvage.lostControl = false
 }
 
 // reach is called when the log has reached the place after entry index, where the next record has this offset. If there was
@@ -82,6 +90,8 @@ func (s *Source) reach(index, offset uint64) {
 	if offset > s.End.Offset {
 		s.Lost = append(s.Lost, Range{s.End.Offset, offset})
 	}
+	onlyRecords := index == s.End.Index+1 && offset > s.End.Offset // a control entry has no records
+	s.salvage.lostControl = s.salvage.lostControl || !onlyRecords
 	s.lose(index, offset-s.End.Offset)
 }
 
@@ -94,8 +104,12 @@ func (s *Source) lose(index, records uint64) {
 	s.salvage.salvager.Lose(records)
 	if e := s.salvage.entry; e != nil && e.Index == index && uint64(e.Span) == records {
 		s.salvage.salvager.Tear(e)
+		for row := range e.Batches() {
+			s.salvage.lostBatch[row.Partition] = index
+		}
 	} else if records > 0 {
 		s.salvage.salvager.Tear(nil)
+		s.salvage.lostAnyBatch = index
 	}
 	s.catalog.Reset(storage.Place{Index: index, Offset: 1}) // incomplete until the next checkpoint
 }
@@ -115,6 +129,7 @@ func (s *Source) salvageEntry(seg *segment, e *storage.Entry) error {
 	if err := s.catalog.Add(e, e.Offset); errors.Is(err, catalog.ErrNewerFormat) {
 		return err
 	} else if err != nil {
+		s.salvage.lostControl = true
 		s.lose(e.Index, 0)
 	}
 	s.catalog.Commit(e.Index)
@@ -131,6 +146,7 @@ func (s *Source) finishSalvage() {
 			entries = max(entries, min(s.salvage.mark-s.End.Index, maxLostEntries))
 		}
 		s.LostEnd = &end
+		s.salvage.lostControl = true
 		s.End.Index += entries
 		s.End.Offset += entries * maxEntryRecords
 		s.lose(s.End.Index, entries*maxEntryRecords)
@@ -143,9 +159,39 @@ func (s *Source) finishSalvage() {
 	if !s.catalog.Complete() {
 		s.catalog, s.Unnamed, s.salvage.torn = s.salvage.guess, unnamed, s.salvage.salvager.Torn()
 		s.UnknownOutcomes = s.Transactional && !s.salvage.outcomes
-		s.UnknownObjects = s.mayHaveObjects()
+		s.UnknownChanges = s.salvage.lostControl || len(unnamed) > 0
+		s.UnknownObjects = s.UnknownObjects || s.UnknownChanges && s.mayHaveObjects()
 	}
 	s.Holes = append(holes, s.catalog.ObjectHoles()...)
+	if s.UnknownObjects {
+		s.Holes = append(s.Holes, s.holesAfterObjects()...)
+	}
+}
+
+// holesAfterObjects returns the offsets of tiered partitions between the last known object and the first batch in the log.
+func (s *Source) holesAfterObjects() (holes []catalog.Hole) {
+	for _, t := range s.catalog.List("", math.MaxInt) {
+		for _, n := range t.Partitions {
+			policy, start, _ := s.catalog.Policy(n)
+			objects, _ := s.catalog.Objects(n) // this catalog has no SetTiered
+			local, hasBatches := s.firsts[n]
+			if !hasBatches && s.LostEnd == nil { // otherwise the partition's end is far too high
+				usage, _ := s.catalog.Usage(n) // the partition exists
+				local = usage.End
+			}
+			if first := max(start, objects.End()); policy.Tiering.Enabled && first < local {
+				holes = append(holes, catalog.Hole{Partition: n, First: first, End: local})
+			}
+		}
+	}
+	return holes
+}
+
+// mayHaveLostEnd reports whether damage may have destroyed the last record of a partition that exists.
+func (s *Source) mayHaveLostEnd(partition uint32) bool {
+	usage, _ := s.catalog.Usage(partition)
+	lostLaterEntry := max(s.salvage.lostAnyBatch, s.salvage.lostBatch[partition]) > s.lastEntries[partition]
+	return lostLaterEntry && usage.End > s.ends[partition] // a later checkpoint can prove that the partition has lost nothing
 }
 
 // mayHaveObjects reports whether the log shows any sign of tiering. The damage may have hit the state, or any entry.

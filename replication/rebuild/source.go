@@ -42,8 +42,6 @@ type Options struct {
 	// Copy makes the new log independent of the files of the old one. Otherwise it shares most segments with it, as hard
 	// links, if the file system has them.
 	Copy bool
-	// Marker, if set, is the name of an empty file. The new directory has it from the start, also after a crash.
-	Marker string
 	// SegmentBytes is the size of new segments. Default: storage.DefaultSegmentBytes.
 	SegmentBytes int64
 	// Progress, if set, is called with the number of bytes that were read since its last call. Open reads the log once, or
@@ -55,6 +53,8 @@ type Options struct {
 	Now  func() time.Time
 	// Executor runs the background tasks of the new log, for simulations. Default: as in storage.Options.
 	Executor executor.Executor
+
+	needed neededObjects // if it is not nil, it gets the objects of all points after the base of a plan
 }
 
 func (o Options) withDefaults() Options {
@@ -94,6 +94,8 @@ type Source struct {
 	Doubtful []string
 	// Transactional says that the log has a batch of a transaction.
 	Transactional bool
+	// Carry is nil, unless the caller sets it before the new log is built.
+	Carry *Carry
 
 	dir      string
 	o        Options
@@ -106,7 +108,9 @@ type Source struct {
 	// ends has the end of the last batch of each partition, and whole the offset from which on it has all batches.
 	// uncut has the offset from which on no batch has lost records, if the partition is not compacted.
 	ends, whole, uncut map[uint32]uint64
-	markerKeys         map[int64]string // by producer: see MarkerKey
+	// firsts has the offset of the first batch of each partition, and lastEntries the index of the entry with its last batch.
+	firsts, lastEntries map[uint32]uint64
+	markerKeys          map[int64]string // by producer: see MarkerKey
 
 	plan *repository.Plan // from which the files come; may be nil
 	// inPieces says that the catalog has entries after the plan's base. baseOutdated is what Outdated was before them.
@@ -177,11 +181,16 @@ func (s *Source) Close() error {
 // errEnd ends a walk.
 var errEnd = errors.New("end")
 
+// newCatalog returns an empty catalog without a limit of partitions, so that it always has room for Carry.Topic.
+func newCatalog() *catalog.Catalog { return catalog.New(math.MaxInt, catalog.DefaultPolicy) }
+
 // load reads the log up to index s.last.
 func (s *Source) load(ctx context.Context) error {
-	s.catalog = catalog.New(core.DefaultMaxPartitions, catalog.DefaultPolicy)
+	s.catalog = newCatalog()
 	s.segments, s.Damage, s.Newest = nil, nil, time.Time{}
 	s.ends, s.whole, s.uncut = map[uint32]uint64{}, map[uint32]uint64{}, map[uint32]uint64{}
+	s.firsts, s.lastEntries = map[uint32]uint64{}, map[uint32]uint64{}
+	s.salvage.lostBatch = map[uint32]uint64{}
 	s.markerKeys, s.inPieces = map[int64]string{}, false
 	return s.walk(ctx, s.visit)
 }
@@ -303,6 +312,7 @@ func (s *Source) entry(seg *segment, e *storage.Entry) error {
 			}
 		}
 		s.has(&row, records)
+		s.lastEntries[row.Partition] = e.Index
 		if len(body) >= batch.HeaderSize && batch.Control(body) {
 			_ = catalog.VisitMarkers(body, s.noteMarker) // the catalog reports the error
 		}
@@ -320,6 +330,9 @@ func (s *Source) entry(seg *segment, e *storage.Entry) error {
 		return fmt.Errorf("list of topics: %w", err)
 	}
 	s.catalog.Commit(e.Index)
+	if s.inPieces && s.o.needed != nil && s.catalog.Recorded() == e.Index {
+		s.o.needed.addLive(s)
+	}
 	return nil
 }
 

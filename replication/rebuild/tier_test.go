@@ -171,3 +171,13 @@ func TestRecoverForgetsUncommittedObjects(t *testing.T) {
 	require.Equal(t, 1, s.Catalog().ObjectCount())
 	require.Len(t, h.offsets(s, 1), 40)
 }
+
+func TestSalvageNamesRecordsOfLostObjects(t *testing.T) {
+	h := newTieredHistory(t, cleanTiered)
+	h.damageEntries(t, func(e *storage.Entry) bool { return e.Kind == storage.KindControl && e.Body[0] == 0x18 })
+	src, s := salvaged(t, h.disk)
+	defer s.stop()
+	require.True(t, src.UnknownObjects)
+	lost := uint64(40 - len(h.offsets(s, 1)))
+	require.Equal(t, []catalog.Hole{{Partition: 1, End: lost}, {Partition: 2, End: 10}}, src.Holes)
+}

@@ -34,24 +34,28 @@ import (
 
 // rebuilder runs the commands that verify the files of a log, or make a new log from them.
 type rebuilder struct {
-	out, stderr io.Writer // with --json, out is standard error, too
-	in          io.Reader
-	yes, json   bool
-	read        atomic.Int64             // bytes, for the progress bar
-	size        int64                    // of the old log, in bytes
-	bucket      string                   // of the old cluster, if it is known
-	listings    []repository.TieredSizes // of that bucket, if the log is from there
-	result      rebuilt
-	report      any // what --json prints; default: result
+	out, stderr    io.Writer // with --json, out is standard error, too
+	in             io.Reader
+	yes, json      bool
+	users, history string                   // the values of --users and --history
+	acceptLoss     []string                 // the values of --accept-loss
+	read           atomic.Int64             // bytes, for the progress bar
+	size           int64                    // of the old log, in bytes
+	bucket         string                   // of the old cluster, if it is known
+	listings       []repository.TieredSizes // of that bucket, if it was listed
+	result         rebuilt
+	report         any // what --json prints; default: result
 }
 
 // rebuilt is the result of a command that builds a log.
 type rebuilt struct {
-	Dir      string        `json:"data_dir"`
-	Changed  bool          `json:"changed"`
-	Warnings []string      `json:"warnings,omitempty"`
-	Tiered   *tieredReport `json:"tiered,omitempty"`
-	*newLog                // nil if this run has built none
+	Dir          string        `json:"data_dir"`
+	Changed      bool          `json:"changed"`
+	Warnings     []string      `json:"warnings,omitempty"`
+	Tiered       *tieredReport `json:"tiered,omitempty"`
+	Users        *usersReport  `json:"users,omitempty"`
+	AcceptedLoss []string      `json:"accepted_loss,omitempty"`
+	*newLog                    // nil if this run has built none
 }
 
 // newLog describes a log that was built.
@@ -135,10 +139,11 @@ func dirCommand(use, short, long, example string, args []string, run func(r *reb
 				}
 			}
 			r.result.Dir, r.report = dirs[len(dirs)-1], &r.result
-			if err := run(r, cmd.Context(), dirs); err != nil || !r.json {
-				return explainRebuild(err)
+			err := run(r, cmd.Context(), dirs)
+			if r.json && (err == nil || errors.Is(err, errProblems)) {
+				err = cmp.Or(json.NewEncoder(cmd.OutOrStdout()).Encode(r.report), err)
 			}
-			return json.NewEncoder(cmd.OutOrStdout()).Encode(r.report)
+			return explainRebuild(err)
 		},
 	}
 	cmd.Flags().BoolVar(&r.json, "json", false, "print the result as JSON, and all other text to standard error")
@@ -159,7 +164,7 @@ The old log is kept in <data_dir>/old.`, "  zue-server recover /var/lib/zue", []
 			return r.recover(ctx, program.FromCaller(from), dirs[0])
 		})
 	cmd.Flags().StringVar(&from, "from", "", "take the log in this `directory`, such as a damaged one that the node has moved to <data_dir>/old")
-	cmd.Flags().BoolVar(&r.yes, "yes", false, "do not ask for confirmation")
+	r.addConsentFlags(cmd)
 	return cmd
 }
 
@@ -174,23 +179,25 @@ func explainRebuild(err error) error {
 	return err
 }
 
-// open reads the log in dir, and prints which records it has.
+// count adds bytes to the progress bar.
+func (r *rebuilder) count(bytes int) { r.read.Add(int64(bytes)) }
+
+// open reads the log in dir.
 func (r *rebuilder) open(ctx context.Context, dir string, o rebuild.Options) (*rebuild.Source, error) {
 	fmt.Fprintf(r.out, "Reading %s ...\n", dir)
 	r.size = sizeOf(dir)
-	if _, err := os.Stat(filepath.Join(dir, server.LoginRequiredFile)); err == nil {
-		o.Marker = server.LoginRequiredFile // the new log may lack the users
-	}
 	name, _ := os.ReadFile(filepath.Join(dir, server.BucketFile)) // only a data directory has it
 	r.bucket = string(name)
-	o.Progress = func(bytes int) { r.read.Add(int64(bytes)) }
+	o.Progress = r.count
 	stopProgress := progress.Start(r.stderr, "reading", "", passes(o.Until)*r.size, r.read.Load)
 	src, err := rebuild.Open(ctx, dir, o)
 	stopProgress()
 	if err != nil {
 		return nil, err
 	}
-	r.found(src)
+	if _, err := os.Stat(filepath.Join(dir, server.LoginRequiredFile)); err == nil {
+		requireAuthentication(src)
+	}
 	return src, nil
 }
 
@@ -245,9 +252,9 @@ func (r *rebuilder) resume(dir string) (bool, error) {
 // next says how to go on.
 func (r *rebuilder) next(dir string) {
 	if _, err := os.Stat(filepath.Join(dir, server.LoginRequiredFile)); err == nil {
-		fmt.Fprintln(r.out, "Users, passwords and rights may be out of date: check them with \"zue-client user list\".")
+		fmt.Fprintln(r.out, `Changes of users that never reached the source are missing: check "zue-client user list" and "zue-client token list".`)
 	}
-	if r.result.Tiered != nil {
+	if r.result.Tiered != nil || slices.Contains(r.result.AcceptedLoss, lossOfTiered) {
 		r.nextTiered(dir)
 		return
 	}
@@ -281,8 +288,12 @@ func (r *rebuilder) replace(ctx context.Context, from, dir, why string, explain 
 		return err
 	}
 	defer src.Close()
+	r.found(src)
 	old := rebuild.OldPath(vfs.OS{}, dir, why, time.Now())
 	if replace, err := explain(src, old); !replace || err != nil {
+		return err
+	}
+	if err := r.checkLosses(ctx, src); err != nil {
 		return err
 	}
 	if err := r.confirm(ctx); err != nil {
@@ -364,7 +375,7 @@ func salvageCommand() *cobra.Command {
 records that are lost. Use it for a single server; a node of a cluster gets its records from the other nodes.
 
 The damaged log is kept in <data_dir>/old.`, "  zue-server salvage /var/lib/zue", []string{"data_dir"}, (*rebuilder).salvage)
-	cmd.Flags().BoolVar(&r.yes, "yes", false, "do not ask for confirmation")
+	r.addConsentFlags(cmd)
 	return cmd
 }
 
@@ -384,40 +395,6 @@ func (r *rebuilder) salvage(ctx context.Context, dirs []string) error {
 		fmt.Fprintf(r.out, "\nThe new log has all other records, at the same offsets. The damaged log is kept in %s.\n", old)
 		return true, nil
 	})
-}
-
-// describe lists the damage and the lost records.
-func (r *rebuilder) describe(src *rebuild.Source) {
-	fmt.Fprintln(r.out, "\nDamage:")
-	for _, d := range src.Damage {
-		fmt.Fprintf(r.out, "- %v\n", d)
-	}
-	fmt.Fprintln(r.out, "\nLost records:")
-	for _, l := range src.Lost {
-		fmt.Fprintf(r.out, "- global offsets %d to %d\n", l.First, l.End-1)
-	}
-	if src.LostEnd != nil {
-		fmt.Fprintf(r.out, "- all records from global offset %d on. Their number is unknown, so new records get much higher offsets\n", *src.LostEnd)
-	}
-	if len(src.Lost) == 0 && src.LostEnd == nil && len(src.Holes) == 0 {
-		fmt.Fprintln(r.out, "- none")
-	}
-	for _, h := range src.Holes {
-		fmt.Fprintf(r.out, "- of them, %s: offsets %d to %d\n", src.PartitionName(h.Partition), h.First, h.End-1)
-	}
-	if src.UnknownOutcomes {
-		fmt.Fprintln(r.out, "\nThe list of aborted transactions is lost. Old aborted records that were not removed yet will count as committed.")
-	}
-	if src.UnknownObjects {
-		fmt.Fprintln(r.out, "\nThe list of tiered objects may be incomplete. Tiered topics may lack further records, although the old bucket has them.")
-	}
-	if topics := src.Importing(); len(topics) > 0 {
-		fmt.Fprintf(r.out, "\nThese topics are still being imported, and may lack records of their source: %s. Abort their imports, and begin again.\n",
-			strings.Join(topics, ", "))
-	}
-	if len(src.Unnamed) > 0 {
-		fmt.Fprintf(r.out, "\nThe names of some topics are lost. They get new ones: %s.\n", strings.Join(src.Unnamed, ", "))
-	}
 }
 
 // list returns the numbers of nodes as text.

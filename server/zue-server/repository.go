@@ -4,8 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"strings"
 	"time"
+
+	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/internal/location"
 	"github.com/zue-log/zue/internal/progress"
@@ -18,23 +21,31 @@ import (
 // parallelDownloads is the number of objects that restore reads at a time.
 const parallelDownloads = 16
 
+func (r *rebuilder) addHistoryFlag(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&r.history, "history", "", "if copies of a data directory have uploaded diverging logs to the prefix, use the one with this `id`")
+}
+
 // isRepository reports whether a backup is a bucket, or a directory with its objects, or a base in one of them.
 func isRepository(from string) bool {
 	_, base := repository.CutBase(from)
 	return base != "" || location.IsURL(from) || repository.IsIn(from)
 }
 
-// plan surveys a repository, and chooses the objects for a point. It returns the problems that do not prevent that.
-func (r *rebuilder) plan(ctx context.Context, from string, point rebuild.Point) (plan *repository.Plan, problems []error, err error) {
+// plan surveys a repository, and chooses the objects for a point. It warns of the problems that do not prevent that.
+func (r *rebuilder) plan(ctx context.Context, from string, point rebuild.Point) (plan *repository.Plan, contents *repository.Contents, err error) {
 	from, base := repository.CutBase(from)
-	b, err := location.Open(ctx, from, false)
-	if err != nil {
-		return nil, nil, valueError{fmt.Errorf("<backup>: %w", err)}
-	}
-	fmt.Fprintf(r.out, "Reading %s ...\n", b)
-	contents, err := repository.Survey(ctx, b, repository.Transfer{Parallel: parallelDownloads})
+	b, err := openLocation(ctx, "<backup>", from)
 	if err != nil {
 		return nil, nil, err
+	}
+	fmt.Fprintf(r.out, "Reading %s ...\n", b)
+	transfer := repository.Transfer{Parallel: parallelDownloads}
+	contents, err = repository.Survey(ctx, b, transfer)
+	if err != nil {
+		return nil, nil, err
+	}
+	if err := contents.ChooseHistory(ctx, r.history, transfer); err != nil {
+		return nil, nil, explainRepository(err)
 	}
 	if plan, err = rebuild.PlanFor(ctx, contents, base, point); err != nil {
 		return nil, nil, explainRepository(err)
@@ -57,7 +68,10 @@ func (r *rebuilder) plan(ctx context.Context, from string, point rebuild.Point) 
 	if last := ranges[len(ranges)-1].Bases[0]; point.DeletionOf != "" && last.Cluster != 0 && last.End.Index > plan.End.Index {
 		r.warn(fmt.Sprintf("the log before base %s has a gap, in which the topic may have been deleted again", last.Name))
 	}
-	return plan, contents.Problems(), nil
+	for _, p := range contents.Problems() {
+		r.warn(p.Error())
+	}
+	return plan, contents, nil
 }
 
 // warn prints a warning, and adds it to the result.
@@ -68,6 +82,9 @@ func (r *rebuilder) warn(text string) {
 
 // explainRepository adds to an error what to do.
 func explainRepository(err error) error {
+	if _, ok := errors.AsType[*repository.ForkError](err); ok {
+		return fmt.Errorf("%w: choose one with --history <id>; each can have records that the others do not have", err)
+	}
 	if gap, ok := errors.AsType[*repository.GapError](err); ok && gap.After.Offset > 0 {
 		return fmt.Errorf("%w; to get the records before it, restore with --until %d", err, gap.After.Offset)
 	}
@@ -75,7 +92,7 @@ func explainRepository(err error) error {
 		err = fmt.Errorf("%w; if it is in segments/, delete it, or later backups will use it, too", err)
 	}
 	if errors.Is(err, repository.ErrMissing) || errors.Is(err, repository.ErrChanged) {
-		return fmt.Errorf("%w; \"zue-client backup verify\" finds all damage, and \"zue-client backup list\" shows other bases to restore", err)
+		return fmt.Errorf("%w; \"zue-server verify\" finds all damage, and \"zue-client backup list\" shows other bases to restore", err)
 	}
 	return err
 }
@@ -95,21 +112,25 @@ func explainPoint(plan *repository.Plan, point rebuild.Point, err error) error {
 
 // restoreRepository restores from a repository.
 func (r *rebuilder) restoreRepository(ctx context.Context, from, dir string, point rebuild.Point, node core.NodeID) (*rebuild.Source, core.Identity, error) {
-	plan, problems, err := r.plan(ctx, from, point)
+	plan, contents, err := r.plan(ctx, from, point)
 	if err != nil {
 		return nil, core.Identity{}, err
 	}
-	for _, p := range problems {
-		r.warn(p.Error())
+	if strings.HasPrefix(bucketURL(dir), bucketURL(r.bucket)+string(filepath.Separator)) && r.bucket != "" {
+		return nil, core.Identity{}, fmt.Errorf("%s is inside the bucket, and would be deleted with it: choose another directory", dir)
 	}
-	count := func(bytes int) { r.read.Add(int64(bytes)) }
 	stopProgress := progress.Start(r.stderr, "restoring", "", (1+passes(point))*r.size, r.read.Load)
 	var src *rebuild.Source
 	var aborted []abortedTransaction
-	transfer := repository.Transfer{Parallel: parallelDownloads, Progress: count}
-	id, err := rebuild.Restore(ctx, plan, transfer, dir, rebuild.Options{Until: point, Progress: count}, func(s *rebuild.Source) error {
+	transfer := repository.Transfer{Parallel: parallelDownloads, Progress: r.count}
+	id, err := rebuild.Restore(ctx, plan, transfer, dir, rebuild.Options{Until: point, Progress: r.count}, func(s *rebuild.Source) error {
+		stopProgress()
 		src, aborted, s.Next = s, abortedIn(s), node
-		return nil
+		r.found(src)
+		err := r.restoreUsers(ctx, src, contents)
+		r.read.Store(0)
+		stopProgress = progress.Start(r.stderr, "writing", "", r.size, r.read.Load)
+		return err
 	})
 	stopProgress()
 	if plan.Base.Cluster != 0 && (errors.Is(err, rebuild.ErrNoDeletion) || errors.Is(err, rebuild.ErrIncomplete)) {
@@ -118,32 +139,9 @@ func (r *rebuilder) restoreRepository(ctx context.Context, from, dir string, poi
 	if err != nil {
 		return nil, id, explainRepository(err)
 	}
-	r.found(src)
 	r.built(src, id, aborted)
 	if plan.Base.Cluster != 0 {
 		fmt.Fprintln(r.out, "The bucket still belongs to the old cluster. Give the new one another prefix in --bucket.")
 	}
 	return src, id, nil
-}
-
-// inspectRepository reads the log that a restore from a repository would download. It also returns the location of the log's base, because
-// it has not read the other bases.
-func (r *rebuilder) inspectRepository(ctx context.Context, from string) (src *rebuild.Source, verified string, err error) {
-	plan, problems, err := r.plan(ctx, from, rebuild.Point{})
-	if err != nil {
-		return nil, "", err
-	}
-	from, base := repository.CutBase(from)
-	verified = strings.TrimSuffix(from, "/") + "/" + plan.Base.Key()
-	if base == "" && len(problems) > 0 {
-		return nil, "", fmt.Errorf("%w; to check only one base, name it, such as %s", explainRepository(errors.Join(problems...)), verified)
-	}
-	stopProgress := progress.Start(r.stderr, "reading", "", r.size, r.read.Load)
-	src, err = rebuild.Inspect(ctx, plan, rebuild.Options{Progress: func(bytes int) { r.read.Add(int64(bytes)) }})
-	stopProgress()
-	if err != nil {
-		return nil, "", explainRepository(err)
-	}
-	r.found(src)
-	return src, verified, nil
 }

@@ -21,13 +21,16 @@ const milliseconds = "2006-01-02T15:04:05.000Z07:00"
 func restoreCommand() *cobra.Command {
 	var until, topic string
 	var node uint16
-	cmd, _ := dirCommand("restore <backup> <data_dir>", "Make a new data directory from a backup",
+	cmd, r := dirCommand("restore <backup> <data_dir>", "Make a new data directory from a backup",
 		`restore makes the log of a new cluster with one member. <backup> is the location of a bucket, a directory that
 "zue-client backup" has written, a tar archive, or a data directory that no server uses. It does not change.
 <data_dir> must not exist, or be empty; it may be a mount point.
 
 In a bucket or a directory with several backups, restore chooses the one that it needs. To choose one yourself,
-append base/ and its name, as "zue-client backup list" prints it.`,
+append base/ and its name, as "zue-client backup list" prints it.
+
+The new cluster gets the newest users, passwords, permissions and tokens that <backup> has, even if its records are from
+an earlier point, so that nothing that was revoked becomes valid again. After an intrusion, use --users restored.`,
 		`  zue-server restore s3://backups/zue /var/lib/zue
   zue-server restore s3://backups/zue /var/lib/zue --until 2027-01-15T07:30:00Z
   zue-server restore /backups restored --before-deletion-of orders`,
@@ -35,6 +38,9 @@ append base/ and its name, as "zue-client backup list" prints it.`,
 			point, err := parsePoint(until, topic)
 			if node > core.MaxNodeID {
 				err = errors.Join(err, fmt.Errorf("--node-id %d: must be a number from 1 to %d", node, core.MaxNodeID))
+			}
+			if r.users != newestUsers && r.users != restoredUsers {
+				err = errors.Join(err, fmt.Errorf("--users %q: must be %s or %s", r.users, newestUsers, restoredUsers))
 			}
 			if err != nil {
 				return valueError{err}
@@ -44,6 +50,8 @@ append base/ and its name, as "zue-client backup list" prints it.`,
 	cmd.Flags().StringVar(&until, "until", "", "restore only the records before this `point`: a global offset, or a time such as 2027-01-15T07:30:00Z")
 	cmd.Flags().StringVar(&topic, "before-deletion-of", "", "restore the log as it was just before this `topic` was last deleted")
 	cmd.Flags().Uint16Var(&node, "node-id", 0, "`number` of the node in the new cluster (default that of the node that was backed up)")
+	cmd.Flags().StringVar(&r.users, "users", newestUsers, "`which` users to keep: newest (the last ones in the backup) or restored (those of the restored point)")
+	r.addHistoryFlag(cmd)
 	return cmd
 }
 
@@ -112,6 +120,13 @@ func (r *rebuilder) restoreFiles(ctx context.Context, from, dir string, point re
 	defer src.Close()
 	if len(src.Damage) > 0 {
 		return nil, core.Identity{}, fmt.Errorf("the backup is damaged: %w; use another backup", src.Damage[0])
+	}
+	if err := r.listTiered(ctx, src); err != nil {
+		r.warn(fmt.Sprintf("cannot tell whether the bucket still has the tiered records: %v", err))
+	}
+	r.found(src)
+	if err := r.restoreUsers(ctx, src, nil); err != nil {
+		return nil, core.Identity{}, err
 	}
 	src.Next = node
 	id, err := r.build(src, func() (core.Identity, error) { return src.Install(ctx, dir) })

@@ -2,17 +2,23 @@ package main
 
 import (
 	"cmp"
-	"errors"
+	"context"
 	"fmt"
 	"path/filepath"
+	"slices"
+	"time"
 
 	"github.com/zue-log/zue/internal/location"
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/replication/rebuild"
+	"github.com/zue-log/zue/storage/repository"
 )
 
 // namedObjects is the number of absent objects that a command names.
 const namedObjects = 3
+
+// listTimeout limits how long the restore of a data directory waits for a bucket that it does not need.
+const listTimeout = time.Minute
 
 // tieredReport describes the tiered records of a log.
 type tieredReport struct {
@@ -51,17 +57,34 @@ func bucketURL(name string) string {
 	return "file://" + path
 }
 
-// check returns an error if the bucket lacks objects. t may be nil.
-func (t *tieredReport) check() error {
-	if t == nil || t.Absent == 0 {
+// listTiered lists the bucket of a data directory with tiered records, so that foundTiered can warn of missing objects.
+func (r *rebuilder) listTiered(ctx context.Context, src *rebuild.Source) error {
+	if objects, _, _ := src.Objects(); objects == 0 || r.bucket == "" {
 		return nil
 	}
-	return errors.New("the bucket lacks " + units.Count(t.Absent, "tiered object") +
-		": if the cluster still copies from a former bucket, wait until it has finished; otherwise see docs/guides/tiering.md")
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	b, err := location.Open(ctx, r.bucket, false)
+	if err != nil {
+		return err
+	}
+	listed, err := repository.ListTiered(ctx, b)
+	if err != nil {
+		return err
+	}
+	r.listings = append(r.listings, listed)
+	return nil
 }
 
 // nextTiered says how to start a server with tiered records.
 func (r *rebuilder) nextTiered(dir string) {
-	fmt.Fprintln(r.out, `Keep the old prefix until "zue-client status" no longer says that it is needed, and "zue-server verify <new prefix>" succeeds.`)
-	fmt.Fprintf(r.out, "Start the server with: zue-server <port> %s --bucket <new prefix> --former-bucket %s\n", dir, cmp.Or(r.result.Tiered.Bucket, "<old prefix>"))
+	old := cmp.Or(bucketURL(r.bucket), "<old prefix>")
+	fmt.Fprintf(r.out, "The tiered records were not read. To check them, run: zue-server verify %s --bucket %s\n", dir, old)
+	if slices.Contains(r.result.AcceptedLoss, lossOfTiered) {
+		fmt.Fprintln(r.out, "Do not delete the old prefix: it has the only copy of the tiered records that the new log does not list.")
+	} else {
+		fmt.Fprintln(r.out, "Never delete the old prefix while the old cluster is in use, or while you may need records that the new log does not have.")
+		fmt.Fprintln(r.out, `Keep the old prefix until "zue-client status" no longer says that it is needed, and "zue-server verify <new prefix>" succeeds.`)
+	}
+	fmt.Fprintf(r.out, "Start the server with: zue-server <port> %s --bucket <new prefix> --former-bucket %s\n", dir, old)
 }

@@ -1,26 +1,71 @@
 package main
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"text/tabwriter"
 	"time"
 
-	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 
+	"github.com/zue-log/zue/internal/location"
+	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/progress"
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/replication/rebuild"
+	"github.com/zue-log/zue/storage/bucket"
+	"github.com/zue-log/zue/storage/repository"
 )
 
+// errProblems says that verify has found damage. Unlike after other errors, --json still prints the report.
+var errProblems = errors.New(`docs/guides/verify.md says what to do`)
+
 func verifyCommand() *cobra.Command {
-	cmd, _ := dirCommand("verify <backup>", "Check a backup, and list its topics",
-		`verify reads all records that "zue-server restore" would restore from <backup>, and checks that they make a log. It
-needs no running server, and no room on the disk. The exit code is 1 if the backup is damaged, or if a bucket lacks a
-tiered object. "zue-client backup verify" also checks the older backups, and the contents of tiered objects.`,
+	var current string
+	var former []string
+	cmd, r := dirCommand("verify <backup>", "Read and check everything that a restore or a reader needs",
+		`verify reads each byte of <backup>, which is anything that "zue-server restore" accepts. It checks all base backups and
+archived segments, and each tiered object that a reader or a restore to an earlier point needs. It needs no server
+and no disk space, and the bucket may be in use. The exit code is 0 only if all of that was read and is undamaged.
+
+To check only one base backup and what follows it, append base/ and its name.`,
 		`  zue-server verify s3://backups/zue
   zue-server verify /backups
-  zue-server verify zue.tar --json`, []string{"backup"}, (*rebuilder).verify)
+  zue-server verify zue.tar --bucket s3://backups/zue --json`, []string{"backup"},
+		func(r *rebuilder, ctx context.Context, dirs []string) (err error) {
+			v := &rebuild.Verifier{History: r.history, Transfer: repository.Transfer{Parallel: parallelDownloads, Progress: r.count}}
+			if current != "" {
+				if v.Bucket, err = openLocation(ctx, "--bucket", current); err != nil {
+					return err
+				}
+			}
+			for _, name := range former {
+				b, err := openLocation(ctx, "--former-bucket", name)
+				if err != nil {
+					return err
+				}
+				v.Former = append(v.Former, b)
+			}
+			return r.verify(ctx, v, dirs[0])
+		})
+	cmd.Flags().StringVar(&current, "bucket", "", "read tiered records from this `location` (default <backup> if it is a bucket, or the last bucket of a data directory)")
+	cmd.Flags().StringSliceVar(&former, "former-bucket", nil, "read the tiered records that are not in the bucket from these `locations`")
+	r.addHistoryFlag(cmd)
 	return cmd
+}
+
+// openLocation opens a bucket or a directory for reading. argument names the source of the location, for errors.
+func openLocation(ctx context.Context, argument, name string) (bucket.Bucket, error) {
+	if !location.IsURL(name) {
+		name = program.FromCaller(name)
+	}
+	b, err := location.Open(ctx, name, false)
+	if err != nil {
+		return nil, valueError{fmt.Errorf("%s: %w", argument, err)}
+	}
+	return b, nil
 }
 
 // backupContents is what a backup has.
@@ -32,6 +77,7 @@ type backupContents struct {
 	Bytes       int64         `json:"bytes"`
 	Topics      []backupTopic `json:"topics"`
 	Tiered      *tieredReport `json:"tiered,omitempty"`
+	InFormer    int           `json:"objects_in_former_bucket,omitempty"`
 }
 
 type backupTopic struct {
@@ -40,31 +86,87 @@ type backupTopic struct {
 	Records    uint64 `json:"records"`
 }
 
-func (r *rebuilder) verify(ctx context.Context, dirs []string) error {
-	path := dirs[0]
-	var src *rebuild.Source
-	var err error
+func (r *rebuilder) verify(ctx context.Context, v *rebuild.Verifier, path string) error {
+	verify := r.verifyFiles
 	if isRepository(path) {
-		src, path, err = r.inspectRepository(ctx, path)
-	} else {
-		src, err = r.open(ctx, path, rebuild.Options{})
+		verify = r.verifyRepository
+	}
+	verdict, err := verify(ctx, v, path)
+	if errors.Is(err, rebuild.ErrNoBucket) {
+		return fmt.Errorf("%w: name it with --bucket", err)
 	}
 	if err != nil {
-		return err
+		return explainRepository(err)
+	}
+	if verdict.Bucket != nil {
+		r.bucket = verdict.Bucket.String()
+	}
+	if verdict.Newest != nil {
+		r.found(verdict.Newest)
+	}
+	if len(verdict.Problems) == 0 {
+		return r.reportVerified(path, verdict)
+	}
+	var problems []string
+	for _, p := range verdict.Problems {
+		problems = append(problems, p.Error())
+		fmt.Fprintf(r.out, "Problem: %v.\n", p)
+	}
+	r.report = map[string][]string{"problems": problems}
+	if r.result.Tiered != nil && len(v.Former) == 0 {
+		fmt.Fprintln(r.out, "If the cluster still copies tiered objects from a former bucket, name that bucket with --former-bucket.")
+	}
+	return fmt.Errorf("%s has %s: %w", path, units.Count(len(problems), "problem"), errProblems)
+}
+
+// verifyFiles verifies an archive or a data directory.
+func (r *rebuilder) verifyFiles(ctx context.Context, v *rebuild.Verifier, path string) (*rebuild.Verdict, error) {
+	src, err := r.open(ctx, path, rebuild.Options{})
+	if err != nil {
+		return nil, err
 	}
 	defer src.Close() // only read, so the error does not matter
-	if err := r.result.Tiered.check(); err != nil {
-		return err
+	objects, bytes, _ := src.Objects()
+	if objects > 0 && v.Bucket == nil && r.bucket != "" {
+		if v.Bucket, err = location.Open(ctx, r.bucket, false); err != nil {
+			return nil, err
+		}
 	}
+	r.read.Store(0)
+	defer progress.Start(r.stderr, "verifying", "", bytes, r.read.Load)()
+	return v.Log(ctx, src)
+}
+
+// verifyRepository verifies a bucket, a directory with backups, or one base backup in either.
+func (r *rebuilder) verifyRepository(ctx context.Context, v *rebuild.Verifier, path string) (*rebuild.Verdict, error) {
+	path, base := repository.CutBase(path)
+	b, err := openLocation(ctx, "<backup>", path)
+	if err != nil {
+		return nil, err
+	}
+	fmt.Fprintf(r.out, "Reading %s ...\n", b)
+	defer progress.Start(r.stderr, "verifying", "", -1, r.read.Load)()
+	return v.Repository(ctx, b, base)
+}
+
+// reportVerified lists the topics of an undamaged backup.
+func (r *rebuilder) reportVerified(path string, verdict *rebuild.Verdict) error {
+	src := verdict.Newest
 	topics, err := src.Topics()
 	if err != nil {
 		return err
 	}
-	c := backupContents{Cluster: fmt.Sprintf("%016x", src.Cluster), FirstOffset: src.First.Offset, EndOffset: src.End.Offset, Bytes: r.size, Tiered: r.result.Tiered}
+	c := backupContents{
+		Cluster: fmt.Sprintf("%016x", src.Cluster), FirstOffset: src.First.Offset, EndOffset: src.End.Offset,
+		Bytes: cmp.Or(verdict.Bytes, r.size), Tiered: r.result.Tiered, InFormer: verdict.InFormer,
+	}
 	if !src.Newest.IsZero() {
 		c.Newest = &src.Newest
 	}
-	fmt.Fprintf(r.out, "%s is complete and undamaged. It has %s.\n\n", path, humanize.IBytes(uint64(r.size)))
+	if c.InFormer > 0 {
+		fmt.Fprintf(r.out, "The former bucket is still needed for %s. Do not delete it.\n", units.Count(c.InFormer, "tiered object"))
+	}
+	fmt.Fprintf(r.out, "%s is complete and undamaged. It has %s.\n\n", path, units.Size(c.Bytes))
 	table := tabwriter.NewWriter(r.out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "topic\tpartitions\trecords")
 	for _, t := range topics {

@@ -5,51 +5,34 @@ import (
 	"encoding/json"
 	"os"
 	"path/filepath"
+	"regexp"
 	"testing"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/client/backup"
-	"github.com/zue-log/zue/server"
-	"github.com/zue-log/zue/storage/bucket"
-	"github.com/zue-log/zue/tests/harness/member"
 )
 
-// backUp writes a backup with three records into a directory, and as an archive. It returns the path of the first.
-func backUp(t *testing.T, dir, archive string) string {
-	m := member.Start(t, server.MemberOptions{})
-	c, err := client.Dial(t.Context(), []string{m.Addr().String()}, client.Options{})
-	require.NoError(t, err)
-	defer c.Close()
+// startWithRecords starts a server with three records.
+func startWithRecords(t *testing.T) running {
+	s := startIn(t, t.TempDir(), "")
 	for range 3 {
-		_, err := c.Append(t.Context(), nil, []byte("value"))
+		_, err := s.Append(t.Context(), nil, []byte("value"))
 		require.NoError(t, err)
 	}
-	from, err := c.Backup(t.Context())
-	require.NoError(t, err)
-	defer from.Close()
-	var b bytes.Buffer
-	_, err = backup.ToArchive(t.Context(), from, &b, backup.Options{})
-	require.NoError(t, err)
-	require.NoError(t, os.WriteFile(archive, b.Bytes(), 0o600))
-	result, err := backup.ToBucket(t.Context(), from, bucket.Dir{Path: dir}, backup.Options{})
-	require.NoError(t, err)
-	return result.Path
+	return s
 }
 
 func TestVerify(t *testing.T) {
-	dir, archive := t.TempDir(), filepath.Join(t.TempDir(), "zue.tar")
-	newest := backUp(t, dir, archive)
+	dir := t.TempDir()
+	newest, archive := startWithRecords(t).backUp(dir)
 	verify := func(code int, args ...string) (stdout, stderr string) {
 		t.Helper()
 		var out, errs bytes.Buffer
 		require.Equal(t, code, run(t.Context(), append([]string{"verify"}, args...), &out, &errs), "%s", &errs)
 		return out.String(), errs.String()
 	}
-	for given, path := range map[string]string{dir: newest, "file://" + dir: newest, newest: newest, archive: archive} {
+	for _, given := range []string{dir, "file://" + dir, newest, archive} {
 		text, _ := verify(0, given)
-		require.Contains(t, text, filepath.Base(path)+" is complete and undamaged")
+		require.Contains(t, text, given+" is complete and undamaged")
 		require.Contains(t, text, "default  1           3")
 		text, _ = verify(0, given, "--json")
 		var c backupContents
@@ -82,36 +65,40 @@ func succeeds(t *testing.T, args ...string) string {
 
 func TestRestoreFromDirectory(t *testing.T) {
 	dir := t.TempDir()
-	first := backUp(t, dir, filepath.Join(t.TempDir(), "zue.tar"))
-	second := backUp(t, dir, filepath.Join(t.TempDir(), "zue.tar"))
+	s := startWithRecords(t)
+	first, _ := s.backUp(dir)
+	_, err := s.Append(t.Context(), nil, []byte("value"))
+	require.NoError(t, err)
+	second, _ := s.backUp(dir)
 	for from, base := range map[string]string{dir: second, "file://" + dir + "/": second, first: first, "file://" + first: first} {
 		require.Contains(t, succeeds(t, "restore", from, t.TempDir()), "Using base "+filepath.Base(base))
 		require.Regexp(t, `^{"data_dir":"[^"]+","changed":true,"cluster":"\w{16}","node":1,"end_offset":2}\n$`,
 			succeeds(t, "restore", from, t.TempDir(), "--until", "2", "--json"))
 	}
 
-	fails := func(want string, from string) {
+	bothFail := func(want string, from string) {
 		t.Helper()
 		for _, args := range [][]string{{"verify", from}, {"restore", from, t.TempDir()}} {
-			require.Contains(t, refused(t, exitFailed, append(args, "--json")...), want)
+			require.Contains(t, fails(t, args...), want)
 		}
 	}
-	fails("there is no backup in "+dir+"/other", "file://"+dir+"/other")
-	fails("there is no backup 000009-20270115T080000.000Z", dir+"/base/000009-20270115T080000.000Z")
+	bothFail("there is no backup in "+dir+"/other", "file://"+dir+"/other")
+	bothFail("there is no backup 000009-20270115T080000.000Z", dir+"/base/000009-20270115T080000.000Z")
 	segments, err := filepath.Glob(dir + "/segments/*/*")
 	require.NoError(t, err)
 	require.Len(t, segments, 2)
 	good, err := os.ReadFile(segments[1])
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(segments[1], bytes.Replace(good, []byte("value"), []byte("other"), 1), 0o600))
-	fails("its checksum is wrong; if it is in segments/, delete it", dir)
+	bothFail("an object is damaged: segments/"+filepath.Base(second), dir)
 	require.NoError(t, os.Remove(segments[1]))
-	fails("an object is missing: segments/"+filepath.Base(second), dir)
+	bothFail("an object is missing: segments/"+filepath.Base(second), dir)
 	succeeds(t, "verify", first)
 	require.Contains(t, succeeds(t, "restore", first, t.TempDir(), "--json"), `"warnings":["an object is missing: `)
 
-	third := backUp(t, dir, filepath.Join(t.TempDir(), "zue.tar"))
-	require.Contains(t, refused(t, exitFailed, "verify", dir, "--json"), "to check only one base, name it, such as "+third)
+	third, _ := s.backUp(dir)
+	require.Contains(t, fails(t, "verify", dir, "--json"), `"problems":["an object is missing: `)
+	succeeds(t, "verify", third)
 	require.NoError(t, os.Remove(second)) // as the guide says
 	succeeds(t, "verify", dir)
 }
@@ -119,6 +106,7 @@ func TestRestoreFromDirectory(t *testing.T) {
 func TestSecretInLocationIsNotPrinted(t *testing.T) {
 	for _, location := range []string{"s3://key:hidden@name/prefix", "s3://key:hid/hidden@name", "s3://name?key=hidden", "https://hidden", "file://hidden/dir", "s3://key:hidden"} {
 		for _, args := range [][]string{
+			{"verify", "backup", "--bucket", location}, {"verify", "backup", "--former-bucket", location},
 			{"verify", location}, {"restore", location, t.TempDir()}, {"restore", "backup", location}, {"0", t.TempDir(), "--bucket", location},
 			{"0", t.TempDir(), "--bucket", location, "--bucket-keep", "0s"},
 			{"0", t.TempDir(), "--bucket", "file://" + t.TempDir(), "--former-bucket", location},
@@ -128,5 +116,40 @@ func TestSecretInLocationIsNotPrinted(t *testing.T) {
 			require.Contains(t, output.String(), ": must ")
 			require.NotContains(t, output.String(), "hidden")
 		}
+	}
+}
+
+// Two copies of a data directory have uploaded to one prefix before either has noticed the other.
+func TestTwoHistoriesInOnePrefix(t *testing.T) {
+	t.Parallel()
+	dir, prefix := t.TempDir(), t.TempDir()
+	s := startIn(t, dir, prefix)
+	s.upload("common")
+	s.stop()
+	clone, common, merged := copyOf(t, dir), copyOf(t, prefix), t.TempDir()
+	for dir, values := range map[string][]string{dir: {"original"}, clone: {"clone", "clone"}} {
+		require.NoError(t, os.RemoveAll(prefix))
+		require.NoError(t, os.CopyFS(prefix, os.DirFS(common)))
+		s := startIn(t, dir, prefix)
+		for _, value := range values {
+			s.upload(value)
+		}
+		s.stop()
+		for _, path := range filesWith(t, prefix+"/log/*/*", "") {
+			require.NoError(t, os.Rename(path, filepath.Join(merged, filepath.Base(path))))
+		}
+	}
+	archived, err := filepath.Glob(prefix + "/log/*")
+	require.NoError(t, err)
+	require.NoError(t, os.CopyFS(archived[0], os.DirFS(merged)))
+
+	text := fails(t, "restore", prefix, t.TempDir())
+	require.Contains(t, fails(t, "verify", prefix), "2 diverging histories")
+	histories := regexp.MustCompile(`history (\w{16}) ends at global offset (\d)`).FindAllStringSubmatch(text, -1)
+	require.Len(t, histories, 2, text)
+	require.ElementsMatch(t, []string{"2", "3"}, []string{histories[0][2], histories[1][2]})
+	for _, history := range histories {
+		succeeds(t, "verify", prefix, "--history", history[1])
+		require.Contains(t, succeeds(t, "restore", prefix, t.TempDir(), "--history", history[1]), "before global offset "+history[2])
 	}
 }

@@ -253,7 +253,7 @@ func TestUsersSurviveRebuilds(t *testing.T) {
 	require.Contains(t, asRoot("user", "list", "--nodes", s.Address()), "newest-user")
 	require.NoError(t, s.End(syscall.SIGTERM))
 	damage(t, dir, "newest-user")
-	s = rebuilt(dir, "salvage", dir, "--yes")
+	s = rebuilt(dir, "salvage", dir, "--yes", "--accept-loss", "users")
 	require.Equal(t, "user  rights\nroot  admin *\n", asRoot("user", "list", "--nodes", s.Address()), "the table before the lost one")
 
 	// A new node knows no users before it has joined.

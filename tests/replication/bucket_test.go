@@ -97,8 +97,8 @@ func (u *uploading) checkLoad(l *load) {
 	want := u.leader().values()
 	u.awaitUpload()
 	u.loseDisks()
-	verified := run(u.t, "backup", "verify", u.s3.Location(u.prefix))
-	require.Zero(u.t, verified.Code, "%s%s", verified.Stdout, verified.Stderr)
+	verified, err := exec.Command(harness.Server, "verify", u.s3.Location(u.prefix)).CombinedOutput()
+	require.NoError(u.t, err, "%s", verified)
 	require.True(u.t, slices.Equal(want, u.restore().nodes[0].values()))
 }
 

@@ -492,9 +492,9 @@ func testDamagedObjects(t *testing.T, s3 *seaweed.Server, prefix string) {
 	flip()
 	require.Equal(t, kerr.KafkaStorageError.Code, u.fetchCode("tiered", 0))
 	require.Contains(t, run(t, "consume", "tiered", "--timeout", "5s", "--nodes", u.nodes[0].Address()).Stderr, "an object is damaged")
-	verified := run(t, "backup", "verify", s3.Location(prefix))
-	require.Equal(t, 1, verified.Code)
-	require.Contains(t, verified.Stdout+verified.Stderr, first.Key)
+	verified, err := exec.Command(harness.Server, "verify", s3.Location(prefix)).CombinedOutput()
+	require.Error(t, err)
+	require.Contains(t, string(verified), first.Key)
 
 	require.NoError(t, direct.Delete(t.Context(), []string{first.Key}))
 	u.awaitBucket("the missing object", func(b *wire.BucketStatus) bool { return strings.Contains(b.Tier.Damage, "offsets 0 to") })

@@ -1,0 +1,30 @@
+package catalog
+
+// FirstPartitionIn returns the number of a topic's first partition, if the control entry with this body creates the topic, or lists it in a
+// checkpoint. It is for entries after a gap, which no catalog can add.
+func FirstPartitionIn(body []byte, topic string) (partition uint32, found bool) {
+	if len(body) == 0 {
+		return 0, false
+	}
+	switch body[0] {
+	case controlChange:
+		next, changes, _ := parseChanges(body) // a malformed entry has no changes
+		for _, ch := range changes {
+			if ch.Op == Create && ch.Name == topic {
+				return next, true
+			}
+			next += ch.Partitions
+		}
+	case controlPart:
+		p, err := parsePart(body)
+		if err != nil {
+			return 0, false
+		}
+		for _, t := range p.topics {
+			if t.name == topic {
+				return t.partitions[0], true
+			}
+		}
+	}
+	return 0, false
+}

@@ -1,0 +1,79 @@
+package rebuild
+
+import (
+	"math/rand/v2"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/storage/repository"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// Whenever the power fails, the directory has either no log, or one with the carried state.
+func TestCarrySurvivesPowerFailure(t *testing.T) {
+	plan, err := PlanFor(t.Context(), newHistory(t).survey(t), "", Point{})
+	require.NoError(t, err)
+	carry := &Carry{Topic: catalog.Change{Op: catalog.Create, Name: "state", Partitions: 1}, Records: []batch.Record{{Value: []byte("newest")}}, Marker: "marker"}
+	for n, interrupted := 1, true; interrupted; n++ {
+		disk := vfs.NewMem()
+		require.NoError(t, disk.MkdirAll("data"))
+		disk, interrupted = interrupt(t, disk, n, rand.New(rand.NewPCG(uint64(n), 1)), func(disk vfs.FS) error {
+			_, err := Restore(t.Context(), plan, repository.Transfer{}, "data", options(disk, 1), func(s *Source) error {
+				s.Carry = carry
+				return nil
+			})
+			return err
+		})
+		if _, err := Resume(disk, "data"); err != nil {
+			require.ErrorIs(t, err, ErrInterrupted)
+		}
+		if interrupted && CheckVacant(disk, "data") == nil {
+			continue
+		}
+		require.Contains(t, contents(t, disk, "data"), "marker")
+		start(t, disk, "data").stop()
+		src, err := Open(t.Context(), "data", options(disk, 1))
+		require.NoError(t, err)
+		state, err := src.State(t.Context(), "state")
+		require.NoError(t, err)
+		require.Equal(t, "newest", string(state.Value), "power failure before operation %d", n)
+		require.NoError(t, src.Close())
+	}
+}
+
+// Cleaning removes the entry that has created the topic, so only a checkpoint after the topic's records has its name.
+func TestNewestStateInCleanedBase(t *testing.T) {
+	s, backups := start(t, vfs.NewMem(), "data"), objects{}
+	defer s.stop()
+	backUp := func() string {
+		snap, err := s.log.Snapshot(core.BackupState)
+		require.NoError(t, err)
+		defer snap.Release()
+		base, _, err := backups.survey(t).WriteBase(t.Context(), repository.Source{Files: snap.Files(), ReadAt: snap.ReadAt}, repository.BaseOptions{})
+		require.NoError(t, err)
+		return base.Name
+	}
+	s.write(1, 0)
+	older := backUp()
+	s.create("state", 1)
+	s.write(3, 1)
+	s.write(200, 0)
+	s.do(core.NewStarts(s.Catalog().AppliedSettings(), catalog.Start{Offset: 200}))
+	s.tick(10)
+	s.clean()
+	require.Greater(t, s.log.FirstPlace().Index, uint64(10))
+	backUp()
+
+	plan, err := PlanFor(t.Context(), backups.survey(t), older, Point{})
+	require.NoError(t, err)
+	src, err := Inspect(t.Context(), plan, Options{})
+	require.NoError(t, err)
+	state, err := src.NewestState(t.Context(), "state", backups.survey(t))
+	require.NoError(t, err)
+	require.Contains(t, string(state.Value), "2 in 1 ")
+	require.False(t, state.MayBeOutdated)
+}

@@ -1,0 +1,228 @@
+package rebuild
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/zue-log/zue/storage/bucket"
+	"github.com/zue-log/zue/storage/repository"
+)
+
+// maxVerifyPasses bounds how often a repository is verified while its cluster keeps deleting expired objects.
+const maxVerifyPasses = 10
+
+// ErrNoBucket says that a log has tiered records, but that the bucket with their objects is unknown.
+var ErrNoBucket = errors.New("the tiered records cannot be verified without their bucket")
+
+// Verifier reads each byte that a restore, and then a reader of the restored topics, can need. It must not be used concurrently.
+type Verifier struct {
+	// Bucket has the tiered objects. Default: the repository itself, if it is a continuous backup.
+	Bucket bucket.Bucket
+	// Former has the objects that are not in Bucket.
+	Former []bucket.Bucket
+	// History is the argument of [repository.Contents.ChooseHistory].
+	History string
+	// Transfer says how objects are read.
+	Transfer repository.Transfer
+
+	intact map[repository.Tiered]bool // so that a second pass does not download them again
+}
+
+// Verdict is the result of a verification.
+type Verdict struct {
+	// Problems has an error for each object that is missing or damaged.
+	Problems []error
+	// Newest is the log that a restore to the end would get. It can be nil if there are problems.
+	Newest *Source
+	// Bytes is the size of what was verified in a repository.
+	Bytes int64
+	// Bucket is where the tiered objects were expected, or nil. InFormer counts those that only a former bucket has.
+	Bucket   bucket.Bucket
+	InFormer int
+}
+
+// neededObjects says for each tiered object which records it has.
+type neededObjects map[repository.Tiered]string
+
+// addLive adds the objects that readers of a log need at the entry up to which it has been read.
+func (n neededObjects) addLive(s *Source) {
+	all, _ := s.catalog.AllObjects() // it fails only in a node's catalog
+	for _, objects := range all {
+		for _, o := range slices.Backward(objects) {
+			if _, known := n[o.Tiered]; known { // and so are the earlier ones, because a partition gets objects only at its end
+				break
+			}
+			n[o.Tiered] = s.catalog.Describe(&o)
+		}
+	}
+}
+
+// Log verifies the tiered objects of a log that [Open] has read. The error wraps [ErrNoBucket], or is one of [Source.Topics] or of a bucket.
+func (v *Verifier) Log(ctx context.Context, s *Source) (*Verdict, error) {
+	if err := s.check(); err != nil {
+		return nil, err
+	}
+	verdict, needed := &Verdict{Newest: s, Bucket: v.Bucket}, neededObjects{}
+	needed.addLive(s)
+	return verdict, v.checkObjects(ctx, verdict, needed)
+}
+
+// Repository verifies all restore points of a repository or, if base is not empty, those that begin with this base backup. Errors:
+// [ErrNoBucket], [repository.ErrEmpty], [*repository.ForkError], and errors of a bucket.
+//
+// A running cluster deletes expired objects, which then look missing. But the next listing no longer refers to them, so a problem counts
+// only if two passes in a row have found it.
+func (v *Verifier) Repository(ctx context.Context, b bucket.Bucket, base string) (*Verdict, error) {
+	seen := map[string]bool{}
+	for range maxVerifyPasses {
+		verdict, err := v.pass(ctx, b, base)
+		if err != nil || len(verdict.Problems) == 0 {
+			return verdict, err
+		}
+		if slices.ContainsFunc(verdict.Problems, func(p error) bool { return seen[p.Error()] }) {
+			return verdict, nil
+		}
+		clear(seen)
+		for _, p := range verdict.Problems {
+			seen[p.Error()] = true
+		}
+	}
+	return nil, fmt.Errorf("%s was not verified, because its objects expire faster than they can be read: raise --bucket-keep", b)
+}
+
+// pass lists and verifies a repository once.
+func (v *Verifier) pass(ctx context.Context, b bucket.Bucket, base string) (*Verdict, error) {
+	c, err := repository.Survey(ctx, b, v.Transfer)
+	if err != nil {
+		return nil, err
+	}
+	if err := c.ChooseHistory(ctx, v.History, v.Transfer); err != nil {
+		return nil, err
+	}
+	verdict := &Verdict{Bucket: v.Bucket}
+	if v.Bucket == nil && c.Owner() != 0 {
+		verdict.Bucket = b
+	}
+	if base == "" {
+		if verdict.Problems, err = c.Verify(ctx, v.Transfer); err != nil {
+			return nil, err
+		}
+	}
+	needed, err := v.readLogs(ctx, verdict, c, base)
+	if err != nil {
+		return nil, err
+	}
+	if err := v.checkObjects(ctx, verdict, needed); err != nil || base != "" {
+		return verdict, err
+	}
+	// The cluster's readers may need objects whose entries it has not uploaded yet.
+	unrecorded := maps.Clone(c.Tiered())
+	for o := range needed {
+		delete(unrecorded, o.TieredID)
+	}
+	changed, err := repository.CheckUnrecorded(ctx, b, unrecorded, v.Transfer)
+	verdict.Problems = append(verdict.Problems, changed...)
+	verdict.Bytes = c.Size()
+	return verdict, err
+}
+
+// readLogs reads the newest log, and that of each restorable range. It returns the objects that a restore to any of their points needs.
+func (v *Verifier) readLogs(ctx context.Context, verdict *Verdict, c *repository.Contents, base string) (neededObjects, error) {
+	needed, live := neededObjects{}, neededObjects{}
+	newest, err := c.Plan(repository.Point{Base: base})
+	if err == nil {
+		verdict.Bytes = newest.Size()
+		verdict.Newest, err = v.readLog(ctx, newest, needed)
+	}
+	if err := verdict.note(err); err != nil {
+		return nil, err
+	}
+	// Each backup of zue-client is a range, and they share most segments. So they are read one by one only to find their objects.
+	readRanges := base == "" && (verdict.Bucket != nil || verdict.Newest == nil || verdict.Newest.mayHaveObjects())
+	for _, r := range c.Ranges() {
+		if !readRanges || verdict.Newest != nil && r.Bases[0] == newest.Base {
+			continue
+		}
+		_, err := v.readLog(ctx, c.PlanRange(r), needed)
+		if err := verdict.note(err); err != nil {
+			return nil, err
+		}
+	}
+	if verdict.Newest == nil {
+		return needed, nil
+	}
+	live.addLive(verdict.Newest)
+	for o := range needed {
+		needed[o] = cmp.Or(live[o], needed[o]+", which only a restore to an earlier point needs")
+	}
+	return needed, nil
+}
+
+// readLog checks that the objects of a plan make a log, and adds the tiered objects that it needs at any point after its base backup.
+func (v *Verifier) readLog(ctx context.Context, plan *repository.Plan, needed neededObjects) (*Source, error) {
+	own := neededObjects{}
+	s, err := Inspect(ctx, plan, Options{Progress: v.Transfer.Progress, needed: own})
+	if err != nil {
+		return nil, err
+	}
+	if err := cmp.Or(s.check(), s.checkEnd()); err != nil {
+		return nil, err
+	}
+	own.addLive(s)
+	maps.Copy(needed, own)
+	return s, nil
+}
+
+// note adds an error to the problems if it is about damage. It returns other errors.
+func (v *Verdict) note(err error) error {
+	damage := []error{repository.ErrMissing, repository.ErrChanged, ErrDamaged, ErrIncomplete}
+	if !slices.ContainsFunc(damage, func(kind error) bool { return errors.Is(err, kind) }) {
+		return err
+	}
+	if !slices.ContainsFunc(v.Problems, func(p error) bool { return p.Error() == err.Error() }) {
+		v.Problems = append(v.Problems, err)
+	}
+	return nil
+}
+
+// checkObjects reads each object from the first bucket that has it, as a server would.
+func (v *Verifier) checkObjects(ctx context.Context, verdict *Verdict, needed neededObjects) error {
+	if len(needed) == 0 {
+		return nil
+	}
+	if verdict.Bucket == nil {
+		return errors.Join(append(verdict.Problems, ErrNoBucket)...)
+	}
+	listed, err := repository.ListTiered(ctx, verdict.Bucket)
+	if err != nil {
+		return err
+	}
+	if v.intact == nil {
+		v.intact = map[repository.Tiered]bool{}
+	}
+	unread := slices.SortedFunc(maps.Keys(needed), func(a, b repository.Tiered) int { return a.Compare(b.TieredID) })
+	unread = slices.DeleteFunc(unread, func(o repository.Tiered) bool { return v.intact[o] })
+	damage, err := repository.CheckTiered(ctx, repository.Either(append([]bucket.Bucket{verdict.Bucket}, v.Former...)...), unread, v.Transfer)
+	if err != nil {
+		return err
+	}
+	for i, o := range unread {
+		if _, found := listed[o.TieredID]; found { // only the listing shows bytes after the end
+			damage[i] = cmp.Or(listed.Check(&o), damage[i])
+		}
+		v.intact[o] = damage[i] == nil
+		if damage[i] != nil {
+			verdict.Problems = append(verdict.Problems, fmt.Errorf("%s: %w", needed[o], damage[i]))
+		}
+	}
+	for o := range needed {
+		if _, found := listed[o.TieredID]; !found && v.intact[o] && len(v.Former) > 0 {
+			verdict.InFormer++
+		}
+	}
+	return nil
+}

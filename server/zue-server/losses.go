@@ -1,0 +1,107 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/replication/rebuild"
+)
+
+// The values of --accept-loss. --yes does not cover these losses, because they go beyond the damaged records.
+const (
+	lossOfTiered = "tiered"
+	lossOfUsers  = "users"
+)
+
+// addConsentFlags adds the flags of the commands that replace a log.
+func (r *rebuilder) addConsentFlags(cmd *cobra.Command) {
+	cmd.Flags().BoolVar(&r.yes, "yes", false, "do not ask for confirmation")
+	cmd.Flags().StringSliceVar(&r.acceptLoss, "accept-loss", nil,
+		"continue despite these `losses`: tiered (the list of tiered objects), users (the last changes of users)")
+	cmd.PreRunE = func(*cobra.Command, []string) error {
+		for _, loss := range r.acceptLoss {
+			if loss != lossOfTiered && loss != lossOfUsers {
+				return program.Usagef("--accept-loss %q: must be %s or %s", loss, lossOfTiered, lossOfUsers)
+			}
+		}
+		return nil
+	}
+}
+
+// checkLosses refuses a new log that may abandon intact objects or bring revoked credentials back, unless the operator has accepted that.
+func (r *rebuilder) checkLosses(ctx context.Context, src *rebuild.Source) error {
+	usersLost, err := r.salvageUsers(ctx, src)
+	if err != nil {
+		return err
+	}
+	if src.UnknownObjects || len(src.Damage) > 0 && r.bucket != "" {
+		fmt.Fprintf(r.out, `
+A restore from the bucket is probably the better way, because the bucket has its own copy of each entry that was uploaded:
+  zue-server restore %s <new data_dir>
+It changes neither the bucket nor this log. If it ends at a lower global offset than this log, only this log has the later records.
+`, cmp.Or(bucketURL(r.bucket), "<bucket>"))
+	}
+	var losses, effects []string
+	if src.UnknownObjects {
+		losses = append(losses, lossOfTiered)
+		effects = append(effects, "abandon tiered records that are intact in the bucket")
+	}
+	if usersLost {
+		losses = append(losses, lossOfUsers)
+		effects = append(effects, "undo changes of users")
+	}
+	if slices.ContainsFunc(losses, func(loss string) bool { return !slices.Contains(r.acceptLoss, loss) }) {
+		return fmt.Errorf("nothing was changed, because the new log may %s: restore a backup instead, or add --accept-loss %s",
+			strings.Join(effects, " and "), strings.Join(losses, ","))
+	}
+	r.result.AcceptedLoss = losses
+	return nil
+}
+
+// describe lists the damage and the lost records.
+func (r *rebuilder) describe(src *rebuild.Source) {
+	fmt.Fprintln(r.out, "\nDamage:")
+	for _, d := range src.Damage {
+		fmt.Fprintf(r.out, "- %v\n", d)
+	}
+	fmt.Fprintln(r.out, "\nLost records:")
+	for _, l := range src.Lost {
+		fmt.Fprintf(r.out, "- global offsets %d to %d\n", l.First, l.End-1)
+	}
+	if src.LostEnd != nil {
+		fmt.Fprintf(r.out, "- all records from global offset %d on. Their number is unknown, so new records get much higher offsets\n", *src.LostEnd)
+	}
+	switch {
+	case src.UnknownObjects:
+		fmt.Fprintln(r.out, "- all tiered records whose objects were listed only in the damaged entries, although the bucket still has these objects")
+	case len(src.Lost) > 0 || src.LostEnd != nil || len(src.Holes) > 0:
+	case src.UnknownChanges:
+		fmt.Fprintln(r.out, "- the damaged entries had no records themselves, but they may have decided which records are kept")
+	default:
+		fmt.Fprintln(r.out, "- none")
+	}
+	for _, h := range src.Holes {
+		fmt.Fprintf(r.out, "- of them, %s: offsets %d to %d\n", src.PartitionName(h.Partition), h.First, h.End-1)
+	}
+	if src.UnknownChanges {
+		fmt.Fprintln(r.out)
+		r.warn("changes of topics may be lost. Deleted topics and trimmed records can come back, and an earlier, shorter retention can apply again " +
+			"and remove records. Start the server with --clean-interval 24h at first, and check the topics and their settings")
+	}
+	if src.UnknownOutcomes {
+		fmt.Fprintln(r.out, "\nThe list of aborted transactions is lost. Old aborted records that were not removed yet will count as committed.")
+	}
+	if topics := src.Importing(); len(topics) > 0 {
+		fmt.Fprintf(r.out, "\nThese topics are still being imported, and may lack records of their source: %s. Abort their imports, and begin again.\n",
+			strings.Join(topics, ", "))
+	}
+	if len(src.Unnamed) > 0 {
+		fmt.Fprintf(r.out, "\nThe names of some topics are lost. They get new ones: %s.\n", strings.Join(src.Unnamed, ", "))
+	}
+}

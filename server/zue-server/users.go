@@ -1,0 +1,141 @@
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/rebuild"
+	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/server/internal/auth"
+	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/storage/repository"
+)
+
+// The values of --users.
+const (
+	newestUsers   = "newest"
+	restoredUsers = "restored"
+)
+
+const noUsersAdvice = "The new cluster has no users, but clients must still authenticate. Add the first user with: " +
+	"zue-client user add <name> --key-file <data_dir>/" + server.AdminKeyFile
+
+// usersReport says which users a restored cluster has.
+type usersReport struct {
+	Kept    string   `json:"kept"`              // the value of --users
+	Changes []string `json:"changes,omitempty"` // from the restored point to the newest users
+}
+
+// requireAuthentication makes the new cluster refuse unauthenticated clients, even if it has no users. The topic of the users does that
+// for nodes that join later, and for backups of the new cluster.
+func requireAuthentication(src *rebuild.Source) {
+	src.Carry = &rebuild.Carry{Topic: statelog.Creation(wire.UsersTopic), Marker: server.LoginRequiredFile}
+}
+
+func parseUsers(state rebuild.State) (*auth.Table, error) {
+	if state.Value == nil {
+		return new(auth.Table), nil
+	}
+	return auth.Parse(state.Value)
+}
+
+// restoreUsers gives the new cluster the users that --users asks for, and prints how they have changed since the restored point.
+// contents is nil unless the source is a repository.
+func (r *rebuilder) restoreUsers(ctx context.Context, src *rebuild.Source, contents *repository.Contents) error {
+	restored, err := src.State(ctx, wire.UsersTopic)
+	if err != nil {
+		return err
+	}
+	newest, err := src.NewestState(ctx, wire.UsersTopic, contents)
+	if err != nil {
+		return err
+	}
+	if newest.MayBeOutdated {
+		r.warn("a part of the backup after the restored point is missing or damaged, and may have had later changes of users")
+	}
+	if !newest.Exists && src.Carry == nil {
+		return nil
+	}
+	requireAuthentication(src)
+	before, err := parseUsers(restored)
+	if err != nil {
+		return err
+	}
+	after, err := parseUsers(newest)
+	if err != nil {
+		return err
+	}
+	kept := restored
+	if r.users == newestUsers && !bytes.Equal(newest.Value, restored.Value) {
+		kept = newest
+		src.Carry.Records = []batch.Record{{Key: newest.Key, Value: newest.Value}}
+	}
+	r.reportUsers(after.ChangesSince(before))
+	if kept.Value == nil {
+		fmt.Fprintln(r.out, noUsersAdvice)
+	}
+	return nil
+}
+
+func (r *rebuilder) reportUsers(changes []string) {
+	r.result.Users = &usersReport{Kept: r.users, Changes: changes}
+	switch {
+	case len(changes) == 0:
+		fmt.Fprintln(r.out, "The backup has no changes of users after the restored point.")
+	case r.users == newestUsers:
+		fmt.Fprintln(r.out, "The new cluster has the newest users of the backup. It keeps these changes from after the restored point (--users restored undoes them):")
+	default:
+		fmt.Fprintln(r.out, "The new cluster has the users of the restored point. These later changes are undone, so what they revoked is valid again:")
+	}
+	for _, change := range changes {
+		fmt.Fprintf(r.out, "- %s\n", change)
+	}
+}
+
+// salvageUsers finds out whether damage may have destroyed the newest users. If so, it prints which users remain.
+func (r *rebuilder) salvageUsers(ctx context.Context, src *rebuild.Source) (lost bool, err error) {
+	state, err := src.State(ctx, wire.UsersTopic)
+	if err != nil {
+		return false, err
+	}
+	if state.Exists {
+		requireAuthentication(src)
+	} else if err := r.findUnnamedUsers(ctx, src); err != nil {
+		return false, err
+	}
+	topicLost := !state.Exists && src.Carry != nil && len(src.Damage) > 0
+	if !state.MayBeOutdated && !topicLost {
+		return false, nil
+	}
+	if state.Value == nil {
+		fmt.Fprintln(r.out, "\nAll users are lost. "+noUsersAdvice)
+		return true, nil
+	}
+	table, err := parseUsers(state)
+	if err != nil {
+		return false, err
+	}
+	fmt.Fprintln(r.out, "\nThe last changes of users may be lost, so deleted users, old passwords and revoked tokens or permissions may be valid again. The new cluster has:")
+	for _, u := range table.List() {
+		fmt.Fprintf(r.out, "- user %q with %s\n", u.Name, cmp.Or(strings.Join(u.AccessBeyond(nil), ", "), "no permissions"))
+	}
+	return true, nil
+}
+
+// findUnnamedUsers looks for users in the topics that have lost their names. It does not make them the cluster's users again, because
+// any client could have appended such a record to a topic of its own.
+func (r *rebuilder) findUnnamedUsers(ctx context.Context, src *rebuild.Source) error {
+	states, err := src.States(ctx, src.Unnamed...)
+	for i, state := range states {
+		if _, invalid := auth.Parse(state.Value); invalid == nil {
+			requireAuthentication(src)
+			r.warn(fmt.Sprintf("topic %s has the hashes of the former users' passwords and tokens: delete it before you add users", src.Unnamed[i]))
+		}
+	}
+	return err
+}
