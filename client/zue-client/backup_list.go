@@ -31,8 +31,9 @@ notices missing segments, and then exits with code 1. Only "zue-server verify" r
 // backupVerifyCommand only names the right command. Without it, "backup verify" would write a backup to the directory "verify".
 func backupVerifyCommand() *cobra.Command {
 	return &cobra.Command{
-		Use:    "verify",
-		Hidden: true,
+		Use:     "verify",
+		Hidden:  true,
+		Example: "  zue-server verify s3://backups/zue",
 		RunE: func(*cobra.Command, []string) error {
 			return program.Usagef(`nothing was verified: run "zue-server verify <location>", which reads all backups and their tiered records`)
 		},

@@ -84,18 +84,18 @@ func TestBackupCommand(t *testing.T) {
 func TestWrongUsageOfBackup(t *testing.T) {
 	t.Parallel()
 	for args, want := range map[string]string{
-		"":                     "missing: <directory>",
-		"d --keep 0":           "--keep 0: must be at least 1",
-		"x.tar --keep 2":       "--keep is for backups in a directory",
-		"- --keep 2":           "--keep is for backups in a directory",
-		"d --keep many":        "--keep many: must be a whole number",
-		"list":                 "missing: <location>",
-		"list d e":             "too many arguments",
-		"list ftp://d":         "location: must be s3://name/prefix or file:///directory",
-		"s3://k:hidden@b":      "must not have credentials",
-		"verify s3://b?hidden": "must not have credentials",
-		"d e":                  "too many arguments",
-		"d --keep 2 --bogus ":  "unknown flag",
+		"":                    "missing: <directory>",
+		"d --keep 0":          "--keep 0: must be at least 1",
+		"x.tar --keep 2":      "--keep is for backups in a directory",
+		"- --keep 2":          "--keep is for backups in a directory",
+		"d --keep many":       "--keep many: must be a whole number",
+		"list":                "missing: <location>",
+		"list d e":            "too many arguments",
+		"list ftp://d":        "location: must be s3://name/prefix or file:///directory",
+		"s3://k:hidden@b":     "must not have credentials",
+		"list s3://b?hidden":  "must not have credentials",
+		"d e":                 "too many arguments",
+		"d --keep 2 --bogus ": "unknown flag",
 	} {
 		r := runCommand(t.Context(), nil, append([]string{"backup"}, strings.Fields(args)...)...)
 		require.Equal(t, exitUsage, r.code, args)
