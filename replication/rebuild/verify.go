@@ -204,7 +204,9 @@ func (v *Verifier) checkObjects(ctx context.Context, verdict *Verdict, needed ne
 	if v.intact == nil {
 		v.intact = map[repository.Tiered]bool{}
 	}
-	unread := slices.SortedFunc(maps.Keys(needed), func(a, b repository.Tiered) int { return a.Compare(b.TieredID) })
+	unread := slices.SortedFunc(maps.Keys(needed), func(a, b repository.Tiered) int {
+		return cmp.Or(cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.First, b.First))
+	})
 	unread = slices.DeleteFunc(unread, func(o repository.Tiered) bool { return v.intact[o] })
 	damage, err := repository.CheckTiered(ctx, repository.Either(append([]bucket.Bucket{verdict.Bucket}, v.Former...)...), unread, v.Transfer)
 	if err != nil {
