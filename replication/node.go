@@ -712,12 +712,12 @@ func (n *Node) Nodes(ctx context.Context) ([]core.Node, error) {
 	return call(ctx, n, func(c *core.Core) ([]core.Node, error) { return c.Nodes(), nil })
 }
 
-// Judge compares the claim of another node with this node's log: see [core.Core.Judge]. It also returns the id of this node's cluster.
-func (n *Node) Judge(ctx context.Context, claim core.PeerClaim) (verdict core.Verdict, cluster uint64, err error) {
+// Judge compares the testimony of another node with this node's log: see [core.Core.Judge]. It also returns the id of this node's cluster.
+func (n *Node) Judge(ctx context.Context, testimony core.Testimony) (verdict core.Verdict, cluster uint64, err error) {
 	type judgement struct {
 		verdict core.Verdict
 		cluster uint64
 	}
-	j, err := call(ctx, n, func(c *core.Core) (judgement, error) { return judgement{c.Judge(claim), c.Status().Cluster}, nil })
+	j, err := call(ctx, n, func(c *core.Core) (judgement, error) { return judgement{c.Judge(testimony), c.Status().Cluster}, nil })
 	return j.verdict, j.cluster, err
 }

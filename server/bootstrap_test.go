@@ -102,7 +102,7 @@ func (n *testNode) rejoin() string {
 	return old
 }
 
-// requireNotSuperseded checks that the node has not accepted a claim. A node saves its refusal before it responds to the dialer.
+// requireNotSuperseded checks that the node has not accepted a testimony. A node saves its refusal before it responds to the dialer.
 func (n *testNode) requireNotSuperseded() {
 	n.t.Helper()
 	require.NoError(n.t, cluster.CheckSuperseded(n.dir))
@@ -331,5 +331,7 @@ func TestWipedNodeRejoinsWhateverItsBucketSays(t *testing.T) {
 		startEmpty(n)
 		c.whole(1)
 		require.NotContains(t, fmt.Sprint(n.Status().Warnings), "new cluster")
+		n.stop()
+		n.start() // although its bucket may never have worked
 	}
 }

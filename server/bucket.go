@@ -76,10 +76,8 @@ func (m *Member) checkBucket() error {
 // share. Only the leader knows whether the cluster may use such a bucket.
 func (m *Member) checkAccess(ctx context.Context) error {
 	o := &m.opts.Backup
-	_, err := os.Stat(filepath.Join(m.opts.Dir, BucketFile))
-	usedBefore := err == nil
 	moves := len(o.Former) > 0 && !m.bucketHasPassed()
-	if usedBefore && !moves {
+	if m.lastBucket() != "" && !moves {
 		acquired, err := repository.IsAcquired(ctx, o.Bucket)
 		if !acquired {
 			return cmp.Or(err, errEmptyBucket)
@@ -122,14 +120,21 @@ func (in *instance) recheckBucket() {
 	}
 }
 
-func (m *Member) bucketHasPassed() bool {
-	text, err := os.ReadFile(filepath.Join(m.opts.Dir, BucketFile))
-	return err == nil && string(text) == m.opts.Backup.Bucket.String()
+// lastBucket returns the location in BucketFile, or "".
+func (m *Member) lastBucket() string {
+	text, _ := os.ReadFile(filepath.Join(m.opts.Dir, BucketFile)) // a new node has no such file
+	return string(text)
 }
+
+func (m *Member) bucketHasPassed() bool { return m.lastBucket() == m.opts.Backup.Bucket.String() }
 
 // noteBucket records that the bucket has passed the check. The log must be open, because its lock protects the directory.
 func (m *Member) noteBucket() {
-	if m.opts.Backup.Bucket == nil || m.bucketProblem.Load() != nil || m.bucketHasPassed() {
+	if m.opts.Backup.Bucket == nil || m.bucketHasPassed() {
+		return
+	}
+	// A mistyped location must not replace the right one. But a new node that has joined during an outage must be able to restart.
+	if m.bucketProblem.Load() != nil && m.lastBucket() != "" {
 		return
 	}
 	f, err := os.Create(filepath.Join(m.opts.Dir, BucketFile))

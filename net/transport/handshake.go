@@ -112,8 +112,8 @@ func (t *Transport) dialHandshake(conn net.Conn, address string, to uint16, prio
 		Cluster: t.cluster.ID, Address: t.cluster.Address, External: t.cluster.External, Rack: t.cluster.Rack, Nonce: nonce(),
 	}
 	t.mu.Unlock()
-	if t.o.Claim != nil {
-		t.o.Claim(&hello, address)
+	if t.o.Testify != nil {
+		t.o.Testify(&hello, address)
 	}
 	if _, err := conn.Write(hello.AppendTo(nil)); err != nil {
 		return nil, err

@@ -67,8 +67,8 @@ type Options struct {
 	// Admit is called with a connection of [Transport.Serve] when the other node has proved the secret. An error refuses
 	// the node, which gets its text. Default: no call.
 	Admit func(net.Conn) error
-	// Claim sets ListIndex and KnownSince in the hello that the node is about to send to an address. Default: both are 0.
-	Claim func(hello *wire.PeerHello, address string)
+	// Testify sets ListIndex and KnownSince in the hello that the node is about to send to an address. Default: both are 0.
+	Testify func(hello *wire.PeerHello, address string)
 	// Judge is called with the hello of a node that has proved the secret, or of any node if this one has no secret. That includes
 	// nodes of other clusters, and nodes that have known this address under another number. An error refuses the node, which gets
 	// its text. Default: no call.

@@ -13,8 +13,8 @@ import (
 // This file has an operator's mistake: a node that has lost its disk is first started as a single server, with an empty disk or with
 // a snapshot from the time when it was alone. It checks these promises of docs/internals/bootstrap.md:
 //
-//   - The claim of any member makes such a server stop.
-//   - No claim of a member makes another real member stop.
+//   - The testimony of any member makes such a server stop.
+//   - No testimony of a member makes another real member stop.
 //
 // The mistaken server gets no clients, because its records are not those of the cluster.
 
@@ -31,35 +31,35 @@ func (n *node) snapshotIfSolo() {
 	}
 }
 
-// claims returns what the other members say when they connect to this node.
-func (n *node) claims() (claims []core.PeerClaim) {
+// testimonies returns what the other members say when they connect to this node.
+func (n *node) testimonies() (testimonies []core.Testimony) {
 	for _, other := range n.running() {
 		if s := other.core.Status(); other != n && s.Role != core.RoleWaiting {
-			claims = append(claims, core.PeerClaim{Cluster: s.Cluster, ListIndex: s.ListIndex})
+			testimonies = append(testimonies, core.Testimony{Cluster: s.Cluster, ListIndex: s.ListIndex})
 		}
 	}
-	return claims
+	return testimonies
 }
 
-// checkClaims checks that no member makes this running node stop.
-func (n *node) checkClaims() {
-	if n.core.BasicStatus().Voters > 1 && !n.stream("claims").chance(20) {
+// checkTestimonies checks that no member makes this running node stop.
+func (n *node) checkTestimonies() {
+	if n.core.BasicStatus().Voters > 1 && !n.stream("testimonies").chance(20) {
 		return // it saves time; the only voter is the one at risk
 	}
-	for _, claim := range n.claims() {
-		if v := n.core.Judge(claim); v == core.VerdictBootstrapped || v == core.VerdictRolledBack {
-			n.violated("node %d has the cluster's log, but stops after the claim %+v", n.id, claim)
+	for _, testimony := range n.testimonies() {
+		if v := n.core.Judge(testimony); v == core.VerdictBootstrapped || v == core.VerdictRolledBack {
+			n.violated("node %d has the cluster's log, but stops after the testimony %+v", n.id, testimony)
 		}
 	}
 }
 
 // startByMistake runs the node as a single server with each wrong disk, until the members have connected.
 func (n *node) startByMistake() {
-	claims := n.claims()
+	testimonies := n.testimonies()
 	n.runSingleServer(vfs.NewMem(), func(server *core.Core) {
-		for _, claim := range claims {
-			if server.Judge(claim) != core.VerdictBootstrapped {
-				n.violated("node %d keeps serving a new cluster after the claim %+v", n.id, claim)
+		for _, testimony := range testimonies {
+			if server.Judge(testimony) != core.VerdictBootstrapped {
+				n.violated("node %d keeps serving a new cluster after the testimony %+v", n.id, testimony)
 			}
 		}
 	})
@@ -69,10 +69,10 @@ func (n *node) startByMistake() {
 	}
 	n.soloSnapshot = nil
 	n.runSingleServer(snapshot.disk, func(server *core.Core) {
-		for _, claim := range claims {
-			knowsGrowth := claim.Cluster == snapshot.cluster && claim.ListIndex > 0
-			if knowsGrowth && server.Judge(claim) != core.VerdictRolledBack {
-				n.violated("node %d keeps serving an old snapshot after the claim %+v", n.id, claim)
+		for _, testimony := range testimonies {
+			knowsGrowth := testimony.Cluster == snapshot.cluster && testimony.ListIndex > 0
+			if knowsGrowth && server.Judge(testimony) != core.VerdictRolledBack {
+				n.violated("node %d keeps serving an old snapshot after the testimony %+v", n.id, testimony)
 			}
 		}
 	})

@@ -52,6 +52,9 @@ func (w *world) drawMistakePlan() mistakePlan {
 func (b *bucketService) scheduleMistakes() {
 	b.every("other buckets", b.otherBuckets, func(rng *stream) {
 		spared, duration := rng.node(), rng.between(0, 15*time.Second)
+		if leader, _, ok := b.leader(); ok && rng.chance(2) {
+			spared = leader
+		}
 		for _, n := range b.nodes {
 			if n != spared && !rng.chance(4) {
 				n.unmount(duration)

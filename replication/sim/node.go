@@ -232,7 +232,7 @@ func (n *node) tick() {
 	if n.stream("background work").IntN(3) == 0 {
 		n.ex.Step()
 	}
-	n.checkClaims()
+	n.checkTestimonies()
 	n.tickCore()
 	_ = n.groups.Write(Groups.Tick) // the next tick tries again
 	n.later(n.period(), n.tick)

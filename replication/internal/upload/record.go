@@ -101,6 +101,9 @@ func (u *Uploader) majoritySeesClaim(ctx context.Context) (bool, error) {
 func (u *Uploader) checkRound(ctx context.Context) error {
 	t := &u.tierer
 	t.round.checkedAt = u.o.Now()
+	if planted.Bug("failed object counts") {
+		return nil
+	}
 	err := errors.Join(u.each(len(t.round.objects), func(i int) error {
 		key := t.round.objects[i].Key()
 		found, err := repository.Exists(ctx, u.o.Bucket, key)

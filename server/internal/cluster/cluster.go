@@ -91,7 +91,7 @@ func New(o Options) (_ *Cluster, err error) {
 	c.witness = witness{seen: ReadSeen(o.Dir), listIndex: o.Identity.ListIndex(), superseded: make(chan error, 1)}
 	c.peers, err = transport.New(transport.Options{
 		Self: uint16(o.Self), Logger: o.Logger, Dial: o.Keys.DialNode, Secrets: o.Keys.Secrets,
-		Admit: c.admit, Claim: c.claim, Judge: c.judge, Receive: c.receive, Unreachable: c.unreachable,
+		Admit: c.admit, Testify: c.testify, Judge: c.judge, Receive: c.receive, Unreachable: c.unreachable,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("connect to other nodes: %w", err)

@@ -72,7 +72,7 @@ func saveJSON(dir, name string, value any) error {
 	return vfs.OS{}.SyncDir(dir)
 }
 
-// witness is the state with which a running node makes claims, and judges those of other nodes.
+// witness is the state with which a running node testifies, and judges the testimonies of other nodes.
 type witness struct {
 	saving  sync.Mutex // orders the changes of seen. Unlike mu, it is held while the disk works
 	unsaved bool       // the last attempt to save seen has failed; guarded by saving

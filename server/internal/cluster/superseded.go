@@ -69,8 +69,8 @@ func CheckSuperseded(dir string) error {
 // Superseded returns a channel that gets an error when the node must stop serving at once.
 func (c *Cluster) Superseded() <-chan error { return c.witness.superseded }
 
-// claim implements transport.Options.Claim.
-func (c *Cluster) claim(hello *wire.PeerHello, address string) {
+// testify implements transport.Options.Testify.
+func (c *Cluster) testify(hello *wire.PeerHello, address string) {
 	seen, listIndex := c.witness.load()
 	hello.ListIndex = listIndex
 	if peer := seen.Peers[hello.To]; seen.Cluster == hello.Cluster && peer.Address == address {
@@ -88,7 +88,7 @@ func (c *Cluster) judge(hello wire.PeerHello) error {
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, nodeTimeout)
 	defer cancel()
-	verdict, own, err := c.node.Judge(ctx, core.PeerClaim{Cluster: hello.Cluster, ListIndex: hello.ListIndex})
+	verdict, own, err := c.node.Judge(ctx, core.Testimony{Cluster: hello.Cluster, ListIndex: hello.ListIndex})
 	if err != nil || verdict == core.VerdictUndecided {
 		return fmt.Errorf("node %d is starting, stopping or busy", c.o.Self)
 	}

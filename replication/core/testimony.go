@@ -2,22 +2,22 @@ package core
 
 import "github.com/zue-log/zue/replication/internal/planted"
 
-// PeerClaim is what a node says about its cluster when it connects to the address of a member.
-type PeerClaim struct {
+// Testimony is what a node says about its cluster when it connects to the address of a member.
+type Testimony struct {
 	// Cluster is the id of the node's cluster, or 0 if it is in none.
 	Cluster uint64
 	// ListIndex is the index of the newest committed list of nodes that it knows.
 	ListIndex uint64
 }
 
-// Verdict says what a [PeerClaim] reveals about the log of the node that receives it.
+// Verdict says what a [Testimony] reveals about the log of the node that receives it.
 type Verdict int
 
 // The results of [Core.Judge].
 const (
-	// VerdictNone means that the claim casts no doubt on the log.
+	// VerdictNone means that the testimony casts no doubt on the log.
 	VerdictNone Verdict = iota
-	// VerdictUndecided means that the node must apply more of its log before it can judge the claim.
+	// VerdictUndecided means that the node must apply more of its log before it can judge the testimony.
 	VerdictUndecided
 	// VerdictBootstrapped means that the node has started its own cluster only because its directory was empty.
 	VerdictBootstrapped
@@ -25,13 +25,13 @@ const (
 	VerdictRolledBack
 )
 
-// Judge compares the claim of another node with this node's log. It changes nothing, because only the caller knows whether the other
+// Judge compares the testimony of another node with this node's log. It changes nothing, because only the caller knows whether the other
 // node is authentic, and has reached the right address. See docs/internals/bootstrap.md.
-func (c *Core) Judge(claim PeerClaim) Verdict {
-	if claim.Cluster == 0 || c.st.phase < phaseActive {
+func (c *Core) Judge(testimony Testimony) Verdict {
+	if testimony.Cluster == 0 || c.st.phase < phaseActive {
 		return VerdictNone
 	}
-	if claim.Cluster != c.st.cluster {
+	if testimony.Cluster != c.st.cluster {
 		if c.intended() {
 			return VerdictNone
 		}
@@ -39,7 +39,7 @@ func (c *Core) Judge(claim PeerClaim) Verdict {
 	}
 	// The only voter commits every list itself, so no other node can know a list that is not in its log.
 	switch {
-	case !c.st.alone() || len(c.st.latest().GetVotersOutgoing()) > 0 || claim.ListIndex <= c.st.list.index:
+	case !c.st.alone() || len(c.st.latest().GetVotersOutgoing()) > 0 || testimony.ListIndex <= c.st.list.index:
 		return VerdictNone
 	case c.solo != nil || c.leads() && c.listIsCurrent():
 		return VerdictRolledBack

@@ -33,7 +33,7 @@ func TestBootstrapNeedsPermissionOfEachNode(t *testing.T) {
 
 func TestClusterWithChangedNodesIgnoresOtherClusters(t *testing.T) {
 	s := startThree(t)
-	leader, foreign := s.nodes[0].core, core.PeerClaim{Cluster: 2}
+	leader, foreign := s.nodes[0].core, core.Testimony{Cluster: 2}
 	require.Equal(t, core.VerdictBootstrapped, leader.Judge(foreign))
 	require.NoError(t, leader.AddNode(core.Node{ID: 3, Address: "moved:1"}, ""))
 	s.tick(nil, 3)
