@@ -46,6 +46,18 @@ install_conda() {
 
 install_seaweedfs() { install_conda seaweedfs=4.18 weed; }
 
+install_azurite() {
+    local version=3.35.0
+    local dir=$programs/azurite-$version
+    install_debian npm
+    if [ ! -e "$dir/complete" ]; then
+        rm -rf "$dir"
+        npm install --prefix "$dir" --ignore-scripts --no-audit --no-fund --loglevel error azurite@$version
+        touch "$dir/complete"
+    fi
+    ln -sf "$dir/node_modules/.bin/azurite-blob" "$programs/bin/"
+}
+
 install_kubernetes() {
     install_conda docker-compose=5.5.1 docker-compose
     install_conda etcd=3.4.16 etcd

@@ -14,6 +14,7 @@ tagged_tests() {
 
 suite_race() {
     step install_seaweedfs
+    step install_azurite
     step race_tests ./...
     step go test -race -count=1 -tags faults ./internal/location
 }
@@ -32,6 +33,7 @@ race_tests() {
 suite_faults() {
     step install_debian ip:iproute2
     step install_seaweedfs
+    step install_azurite
     step tagged_tests faults -parallel 3
     step tagged_tests level2
 }

@@ -91,7 +91,7 @@ func TestWrongUsageOfBackup(t *testing.T) {
 		"d --keep many":       "--keep many: must be a whole number",
 		"list":                "missing: <location>",
 		"list d e":            "too many arguments",
-		"list ftp://d":        "location: must be s3://name/prefix or file:///directory",
+		"list ftp://d":        "location: must be s3://name/prefix, azblob://container/prefix or file:///directory",
 		"s3://k:hidden@b":     "must not have credentials",
 		"list s3://b?hidden":  "must not have credentials",
 		"d e":                 "too many arguments",

@@ -1,9 +1,11 @@
-// Package location opens the bucket that a user has named: s3://name/prefix, file:///dir, or the path of a directory.
+// Package location opens the bucket that a user has named: s3://name/prefix, azblob://container/prefix, file:///dir, or the path of
+// a directory.
 package location
 
 import (
 	"context"
 	"errors"
+	"net"
 	"net/url"
 	"path/filepath"
 	"regexp"
@@ -15,32 +17,49 @@ import (
 
 var (
 	bucketName = regexp.MustCompile(`^[A-Za-z0-9._-]+$`)
-	scheme     = regexp.MustCompile(`^(?i:s3:|file:)|://`) // a mistyped URL must not become a directory
+	scheme     = regexp.MustCompile(`^(?i:s3:|azblob:|file:)|://`) // a mistyped URL must not become a directory
 )
+
+// ErrSyntax says that a text is not the URL of a bucket.
+var ErrSyntax = errors.New("must be s3://name/prefix, azblob://container/prefix or file:///directory")
+
+// services has the function that opens a bucket for each scheme of an object store.
+var services = map[string]func(ctx context.Context, name string, dial dialFunc) (service, error){"s3": openS3, "azblob": openAzure}
 
 // IsURL reports whether a location has a scheme. Otherwise it is a path.
 func IsURL(location string) bool { return scheme.MatchString(location) }
 
 // Open returns the bucket at a location, without a request to it. If private is set, only their owner can read new files in a directory.
-// S3's endpoint, region and credentials come from the environment and the files of the AWS SDK. Errors do not repeat the location,
+// Endpoints and credentials come from the environment: see docs/guides/providers.md. Errors do not repeat the location,
 // because a wrong one may contain a secret.
 func Open(ctx context.Context, location string, private bool) (bucket.Bucket, error) {
+	dialer := &net.Dialer{Timeout: stallTimeout}
+	return open(ctx, location, private, dialer.DialContext)
+}
+
+func open(ctx context.Context, location string, private bool, dial dialFunc) (bucket.Bucket, error) {
 	if !IsURL(location) {
 		return bucket.Dir{Path: location, Private: private}, nil
 	}
 	u, err := url.Parse(location)
 	switch {
 	case strings.Contains(location, "@") && !strings.HasPrefix(location, "file:///"), strings.ContainsAny(location, "?#"):
-		return nil, errors.New("must not have credentials or options: set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL instead")
+		return nil, errors.New("must not have credentials or options: set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL instead, " +
+			"or AZURE_STORAGE_CONNECTION_STRING for Azure")
 	case err != nil:
 	case u.Scheme == "file" && strings.HasPrefix(location, "file:///"):
 		return bucket.Dir{Path: filepath.Clean(u.Path), Private: private}, nil
-	case u.Scheme == "s3" && bucketName.MatchString(u.Host):
+	case services[u.Scheme] != nil && bucketName.MatchString(u.Host):
 		prefix := strings.Trim(u.Path, "/")
 		odd := func(part string) bool { return part == "" || part == "." || part == ".." }
-		if prefix == "" || !slices.ContainsFunc(strings.Split(prefix, "/"), odd) {
-			return openS3(ctx, u.Host, prefix)
+		if prefix != "" && slices.ContainsFunc(strings.Split(prefix, "/"), odd) {
+			return nil, ErrSyntax
 		}
+		s, err := services[u.Scheme](ctx, u.Host, dial)
+		if err != nil {
+			return nil, err
+		}
+		return &remote{service: s, scheme: u.Scheme, name: u.Host, prefix: prefix}, nil
 	}
-	return nil, errors.New("must be s3://name/prefix or file:///directory")
+	return nil, ErrSyntax
 }

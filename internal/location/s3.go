@@ -3,341 +3,328 @@ package location
 import (
 	"cmp"
 	"context"
+	"crypto/md5"
+	"crypto/sha256"
+	"encoding/base64"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
-	"net"
 	"net/http"
-	"path"
-	"slices"
-	"strconv"
+	"net/url"
+	"os"
+	"regexp"
 	"strings"
 	"sync/atomic"
-	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
-	"github.com/aws/aws-sdk-go-v2/aws/ratelimit"
-	"github.com/aws/aws-sdk-go-v2/aws/retry"
 	v4 "github.com/aws/aws-sdk-go-v2/aws/signer/v4"
 	awshttp "github.com/aws/aws-sdk-go-v2/aws/transport/http"
 	"github.com/aws/aws-sdk-go-v2/config"
-	"github.com/aws/aws-sdk-go-v2/credentials/processcreds"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
 	"github.com/aws/aws-sdk-go-v2/service/s3/types"
 	"github.com/aws/smithy-go"
 	"github.com/aws/smithy-go/logging"
-	_ "golang.org/x/crypto/x509roots/fallback" // for machines without authorities, such as the container image
+	"github.com/aws/smithy-go/middleware"
+	smithyhttp "github.com/aws/smithy-go/transport/http"
 
 	"github.com/zue-log/zue/storage/bucket"
 )
 
-const (
-	// attempts is how often a request is sent. The pause after the first attempt is firstPause, and doubles up to maxPause.
-	attempts   = 8
-	firstPause = 25 * time.Millisecond
-	maxPause   = time.Second
-	// stallTimeout ends a request that sends and receives nothing for this long.
-	stallTimeout = 30 * time.Second
-	// maxDeleted is the number of keys that S3 accepts in one request.
-	maxDeleted = 1000
-	// idleConnections covers the parallel requests of a restore.
-	idleConnections = 32
+// addressingVariable says whether the bucket's name goes into the path or into the host name. The AWS SDK for Go has no such setting.
+const addressingVariable = "AWS_S3_ADDRESSING_STYLE"
+
+var (
+	tigrisHost = regexp.MustCompile(`(^|\.)(tigris\.dev|t3\.storage\.dev)$`)
+
+	errNoNextPage = errors.New("the listing is incomplete, but does not say where it continues")
 )
 
-// s3Bucket is a prefix in a bucket of S3.
-type s3Bucket struct {
-	client       *s3.Client
-	name, prefix string
-	retryable    retry.IsErrorRetryables
-	credentials  atomic.Pointer[aws.Credentials] // the latest ones, to remove them from errors
+// s3Service is a bucket behind the S3 API. It sends the plainest form of each request, because the SDK's defaults follow Amazon's
+// newest features, which other providers refuse. docs/guides/providers.md lists the differences.
+type s3Service struct {
+	client      *s3.Client
+	name        string
+	endpoint    string // empty for Amazon's
+	credentials *s3Credentials
+
+	virtualHost fallback // the bucket's name goes into the host name instead of the path
+	digests     fallback // an upload states the hashes of its body
+	listV1      fallback // listings use ListObjects instead of ListObjectsV2
 }
 
-func openS3(ctx context.Context, name, prefix string) (*s3Bucket, error) {
-	transport := awshttp.NewBuildableClient().WithTransportOptions(func(t *http.Transport) {
-		dial := t.DialContext
-		t.MaxIdleConnsPerHost = idleConnections
-		t.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
-			conn, err := dial(ctx, network, address)
-			if err != nil {
-				return nil, err
-			}
-			return stallConn{conn}, nil
+// fallback remembers that a provider needs the alternative form of a request.
+type fallback struct{ needed atomic.Bool }
+
+// run makes a request in its usual form, and in the alternative form if isRefusal accepts the error. Once the alternative has succeeded,
+// later calls use it at once.
+func (f *fallback) run(isRefusal func(error) bool, request func(alternative bool) error) error {
+	if !f.needed.Load() {
+		if err := request(false); !isRefusal(err) {
+			return err
 		}
+	}
+	if err := request(true); err != nil {
+		return err
+	}
+	f.needed.Store(true)
+	return nil
+}
+
+// refusesPathStyle recognizes the errors with which Alibaba, Tencent and Huawei ask for the bucket's name in the host name.
+func refusesPathStyle(err error) bool {
+	return responseIn(err).hasCode("SecondLevelDomainForbidden", "PathStyleDomainForbidden", "VirtualHostDomainRequired")
+}
+
+// refusesForm reports whether a provider may have objected to the form of a request. Providers do not agree on an error code for that.
+func refusesForm(err error) bool {
+	response := responseIn(err)
+	switch response.status {
+	case http.StatusBadRequest, http.StatusMethodNotAllowed, http.StatusNotImplemented:
+		return !response.isTransient() && !response.mayNeedNewCredentials()
+	}
+	return response.hasCode("SignatureDoesNotMatch", "XAmzContentSHA256Mismatch") || errors.Is(err, errNoNextPage)
+}
+
+func openS3(ctx context.Context, name string, dial dialFunc) (service, error) {
+	client := awshttp.NewBuildableClient().WithTransportOptions(dial.configure)
+	credentials, cfg, err := newS3Credentials(ctx, func(ctx context.Context) (aws.Config, error) {
+		return config.LoadDefaultConfig(ctx, config.WithHTTPClient(client), config.WithLogger(logging.Nop{}), config.WithDefaultRegion("us-east-1"))
 	})
-	b := &s3Bucket{name: name, prefix: prefix, retryable: retry.DefaultRetryables}
-	cfg, err := config.LoadDefaultConfig(ctx, config.WithHTTPClient(transport), config.WithLogger(logging.Nop{}), config.WithDefaultRegion("us-east-1"))
 	if err != nil {
 		return nil, fmt.Errorf("read the configuration of the AWS SDK: %w", err)
 	}
-	b.client = s3.NewFromConfig(cfg, b.configure)
-	return b, nil
+	s := &s3Service{name: name, credentials: credentials}
+	s.client = s3.NewFromConfig(cfg, s.configure)
+	s.endpoint = aws.ToString(s.client.Options().BaseEndpoint)
+	switch style := os.Getenv(addressingVariable); style {
+	case "", "auto": // self-hosted servers seldom have a host name for each bucket
+		s.virtualHost.needed.Store(s.endpoint == "")
+	case "path", "virtual":
+		s.virtualHost.needed.Store(style == "virtual")
+	default:
+		return nil, fmt.Errorf("%s=%s: must be auto, path or virtual", addressingVariable, style)
+	}
+	return s, nil
 }
 
-func (b *s3Bucket) configure(o *s3.Options) {
-	endpoint := aws.ToString(o.BaseEndpoint)
-	o.UsePathStyle = endpoint != "" // other servers than Amazon's seldom have a host name for each bucket
+func (s *s3Service) configure(o *s3.Options) {
+	// By default, the SDK sends bodies in the aws-chunked encoding with a trailing checksum. Zue's objects have their own checksums.
+	o.RequestChecksumCalculation = aws.RequestChecksumCalculationWhenRequired
 	o.ResponseChecksumValidation = aws.ResponseChecksumValidationWhenRequired
-	if strings.HasPrefix(endpoint, "http://") { // without TLS, the SDK would have to read each object twice
-		o.RequestChecksumCalculation = aws.RequestChecksumCalculationWhenRequired
-	}
-	o.Retryer = retry.NewStandard(func(r *retry.StandardOptions) {
-		r.RateLimiter, r.MaxAttempts = ratelimit.None, 1 // see s3Bucket.try
-	})
+	o.Retryer = aws.NopRetryer{} // see remote.try
 	o.RetryMaxAttempts = 0
-	if provider := o.Credentials; provider != nil {
-		o.Credentials = aws.CredentialsProviderFunc(func(ctx context.Context) (aws.Credentials, error) {
-			c, err := provider.Retrieve(ctx)
-			if errors.As(err, new(*processcreds.ProviderError)) { // its text can have the output of the process
-				return c, &credentialsError{"credential_process has failed, or has printed something else than credentials"}
-			}
-			if err != nil {
-				return c, &credentialsError{"no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give the machine a role: " + err.Error()}
-			}
-			b.credentials.Store(&c)
-			return c, nil
-		})
-	}
-}
-
-// credentialsError says why there are no credentials.
-type credentialsError struct{ text string }
-
-// Error implements error.
-func (e *credentialsError) Error() string { return e.text }
-
-// stallConn is a connection that fails after stallTimeout without a read or a write.
-type stallConn struct{ net.Conn }
-
-// Read implements io.Reader.
-func (c stallConn) Read(p []byte) (int, error) {
-	_ = c.SetDeadline(time.Now().Add(stallTimeout)) // the read fails if the connection is closed
-	return c.Conn.Read(p)
-}
-
-// Write implements io.Writer. It also extends the deadline of a read that waits for the answer.
-func (c stallConn) Write(p []byte) (int, error) {
-	_ = c.SetDeadline(time.Now().Add(stallTimeout))
-	return c.Conn.Write(p)
-}
-
-// String implements [bucket.Bucket].
-func (b *s3Bucket) String() string { return "s3://" + path.Join(b.name, b.prefix) }
-
-func (b *s3Bucket) key(key string) *string { return new(path.Join(b.prefix, key)) }
-
-// try makes a request, and repeats it after errors that may pass. The SDK cannot do that for a body that is a stream. A timeout is not
-// repeated, so that the caller learns of it soon.
-func (b *s3Bucket) try(ctx context.Context, verb, key string, request func() error) error {
-	for attempt, pause := 1, firstPause; ; attempt, pause = attempt+1, min(2*pause, maxPause) {
-		err := request()
-		if err == nil || ctx.Err() != nil {
-			return cmp.Or(ctx.Err(), err)
-		}
-		timeout, isNetwork := errors.AsType[net.Error](err)
-		again := errors.Is(err, io.ErrUnexpectedEOF) || b.retryable.IsErrorRetryable(err).Bool()
-		if !again || attempt == attempts || isNetwork && timeout.Timeout() {
-			return b.explain(verb, key, err)
-		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
-		}
-	}
-}
-
-// explain returns a short error without credentials. Some servers repeat them in their answers.
-func (b *s3Bucket) explain(verb, key string, err error) error {
-	text, status, code := err.Error(), 0, ""
-	if op, ok := errors.AsType[*net.OpError](err); ok {
-		text = op.Error()
-	}
-	if missing, ok := errors.AsType[*credentialsError](err); ok {
-		text = missing.text
-	}
-	if response, ok := errors.AsType[*awshttp.ResponseError](err); ok {
-		status = response.HTTPStatusCode()
-	}
-	if api, ok := errors.AsType[smithy.APIError](err); ok {
-		code = api.ErrorCode()
-		text = fmt.Sprintf("%d %s: %s", status, code, api.ErrorMessage())
-	}
-	if endpoint := aws.ToString(b.client.Options().BaseEndpoint); strings.ContainsAny(endpoint, "@?") { // the SDK repeats an invalid one
-		text = strings.ReplaceAll(text, endpoint, "***")
-	}
-	if c := b.credentials.Load(); c != nil {
-		for _, secret := range []string{c.SessionToken, c.SecretAccessKey, c.AccessKeyID} {
-			if secret != "" {
-				text = strings.ReplaceAll(text, secret, "***")
-			}
-		}
-	}
-	where := verb + " " + b.String() + "/" + key
-	switch {
-	case code == "NoSuchKey":
-		return fmt.Errorf("%s: %w", where, fs.ErrNotExist)
-	case status == http.StatusRequestedRangeNotSatisfiable:
-		return io.EOF
-	case status == http.StatusMovedPermanently:
-		return fmt.Errorf("%s: the bucket is in another region: set AWS_REGION", where)
-	}
-	return fmt.Errorf("%s: %.500s", where, text)
-}
-
-// Put implements [bucket.Bucket].
-func (b *s3Bucket) Put(ctx context.Context, key string, size int64, write func(io.Writer) error) error {
-	var own error // of write
-	err := b.try(ctx, "write", key, func() error {
-		body, w := io.Pipe()
-		written := make(chan error)
-		go func() {
-			err := write(w)
-			w.CloseWithError(err)
-			written <- err
-		}()
-		in := &s3.PutObjectInput{Bucket: &b.name, Key: b.key(key), ContentLength: &size, Body: struct{ io.Reader }{body}}
-		_, err := b.client.PutObject(ctx, in, unsignedPayload)
-		_ = body.Close() // it always succeeds
-		if failed := <-written; failed != nil && !errors.Is(failed, io.ErrClosedPipe) {
-			own = failed
-			return nil
-		}
-		return err
+	o.Credentials = s.credentials
+	o.HTTPClient = objectClient{o.HTTPClient.Do}
+	o.APIOptions = append(o.APIOptions, func(stack *middleware.Stack) error {
+		return stack.Finalize.Insert(middleware.FinalizeMiddlewareFunc("ZuePortableRequest", makePortable), "Signing", middleware.Before)
 	})
-	return cmp.Or(own, err)
 }
 
-// unsignedPayload leaves the body out of the signature also without TLS, as the SDK does with TLS.
-func unsignedPayload(o *s3.Options) {
-	if strings.HasPrefix(aws.ToString(o.BaseEndpoint), "http://") {
-		o.APIOptions = append(o.APIOptions, v4.SwapComputePayloadSHA256ForUnsignedPayloadMiddleware)
+// makePortable adjusts a request before it is signed.
+func makePortable(ctx context.Context, in middleware.FinalizeInput, next middleware.FinalizeHandler) (middleware.FinalizeOutput, middleware.Metadata, error) {
+	request := in.Request.(*smithyhttp.Request)
+	// Google and many proxies change or drop these headers, which would invalidate the signature.
+	for _, header := range []string{"Accept-Encoding", "Amz-Sdk-Invocation-Id", "Amz-Sdk-Request"} {
+		request.Header.Del(header)
 	}
+	// The SDK insists on a CRC for DeleteObjects, but more providers know Content-MD5, which deleteBatch adds.
+	request.Header.Del("X-Amz-Checksum-Crc32")
+	request.Header.Del("X-Amz-Sdk-Checksum-Algorithm")
+	query := request.URL.Query()
+	query.Del("x-id") // Google refuses parameters that it does not know
+	request.URL.RawQuery = query.Encode()
+	if tigrisHost.MatchString(request.URL.Hostname()) { // otherwise, Tigris may respond from a stale regional cache
+		request.Header.Set("X-Tigris-Consistent", "true")
+	}
+	return next.HandleFinalize(ctx, in)
 }
 
-// Get implements [bucket.Bucket]. If a body is cut short, the result asks for the rest.
-func (b *s3Bucket) Get(ctx context.Context, key string, offset, length int64) (io.ReadCloser, error) {
-	d := &download{bucket: b, ctx: ctx, key: key, offset: offset, left: length}
-	err := b.try(ctx, "read", key, d.open)
-	if err == io.EOF {
-		return http.NoBody, nil
+// withPayloadHash signs a request with the given hash, so that the SDK does not try to read the body twice.
+func withPayloadHash(hash string) func(*s3.Options) {
+	set := func(ctx context.Context, in middleware.FinalizeInput, next middleware.FinalizeHandler) (middleware.FinalizeOutput, middleware.Metadata, error) {
+		return next.HandleFinalize(v4.SetPayloadHash(ctx, hash), in)
 	}
-	if err != nil {
-		return nil, err
-	}
-	return d, nil
+	return s3.WithAPIOptions(func(stack *middleware.Stack) error {
+		return stack.Finalize.Add(middleware.FinalizeMiddlewareFunc("ZuePayloadHash", set), middleware.Before)
+	})
 }
 
-// download reads a range of an object.
-type download struct {
-	bucket *s3Bucket
-	ctx    context.Context
-	key    string
-	offset int64
-	left   int64 // negative: all
-	etag   *string
-	body   io.ReadCloser // nil after an error
+// call makes a request with the provider's addressing style, and converts the SDK's error.
+func (s *s3Service) call(request func(addressing func(*s3.Options)) error) error {
+	return s.virtualHost.run(refusesPathStyle, func(virtual bool) error {
+		return s3Error(request(func(o *s3.Options) { o.UsePathStyle = !virtual }))
+	})
 }
 
-func (d *download) open() error {
-	in := &s3.GetObjectInput{Bucket: &d.bucket.name, Key: d.bucket.key(d.key), IfMatch: d.etag}
-	if d.left > 0 {
-		in.Range = new(fmt.Sprintf("bytes=%d-%d", d.offset, d.offset+d.left-1))
-	} else if d.offset > 0 {
-		in.Range = new("bytes=" + strconv.FormatInt(d.offset, 10) + "-")
-	}
-	out, err := d.bucket.client.GetObject(d.ctx, in)
-	if err != nil {
+// s3Error converts an error of the SDK to a *responseError, if the provider has responded with an error.
+func s3Error(err error) error {
+	failed, ok := errors.AsType[*awshttp.ResponseError](err)
+	if !ok || failed.HTTPStatusCode() < http.StatusMultipleChoices {
 		return err
 	}
-	d.body, d.etag = out.Body, out.ETag
-	return nil
+	status := failed.HTTPStatusCode()
+	response := &responseError{status, http.StatusText(status), "the response is not an S3 error"}
+	if api, ok := errors.AsType[smithy.APIError](err); ok {
+		response.code = api.ErrorCode()
+		response.message = api.ErrorMessage()
+	}
+	if status == http.StatusMovedPermanently {
+		response.message = "the bucket is in another region: set AWS_REGION"
+	}
+	return response
 }
 
-// Read implements io.Reader.
-func (d *download) Read(p []byte) (n int, err error) {
-	if d.left == 0 {
-		return 0, io.EOF
+func (s *s3Service) authenticate(ctx context.Context, refused bool) ([]string, error) {
+	s.credentials.reload(ctx, refused)
+	c, err := s.credentials.Retrieve(ctx)
+	var secrets []string
+	if strings.ContainsAny(s.endpoint, "@?") { // the SDK repeats an invalid endpoint in its error
+		secrets = append(secrets, s.endpoint)
 	}
-	if d.left > 0 {
-		p = p[:min(int64(len(p)), d.left)]
-	}
-	ended := false
-	err = d.bucket.try(d.ctx, "read", d.key, func() (err error) {
-		if d.body == nil {
-			if err := d.open(); err != nil {
+	return append(secrets, c.SessionToken, c.SecretAccessKey, c.AccessKeyID), err
+}
+
+// put sends the hashes of the body only to providers that demand them, as Amazon does for a bucket with Object Lock. The hashes go
+// into headers, so computing them means reading the source twice.
+func (s *s3Service) put(ctx context.Context, key string, size int64, write func(io.Writer) error) error {
+	return s.digests.run(refusesForm, func(withDigests bool) error {
+		in := &s3.PutObjectInput{Bucket: &s.name, Key: &key, ContentLength: &size}
+		payloadHash := "UNSIGNED-PAYLOAD"
+		if withDigests {
+			md5Sum, sha256Sum := md5.New(), sha256.New()
+			if err := write(io.MultiWriter(md5Sum, sha256Sum)); err != nil {
 				return err
 			}
+			in.ContentMD5 = new(base64.StdEncoding.EncodeToString(md5Sum.Sum(nil)))
+			payloadHash = hex.EncodeToString(sha256Sum.Sum(nil))
 		}
-		n, err = d.body.Read(p)
-		ended = err == io.EOF
-		if err != nil && !ended {
-			_ = d.Close() // only read
-		}
-		if n > 0 || ended {
-			return nil
-		}
+		return s.call(func(addressing func(*s3.Options)) error {
+			return stream(write, func(body io.Reader) error {
+				in.Body = body
+				_, err := s.client.PutObject(ctx, in, addressing, withPayloadHash(payloadHash))
+				return err
+			})
+		})
+	})
+}
+
+func (s *s3Service) get(ctx context.Context, key string, offset, length int64) (objectResponse, error) {
+	in := &s3.GetObjectInput{Bucket: &s.name, Key: &key}
+	if length > 0 {
+		in.Range = new(fmt.Sprintf("bytes=%d-%d", offset, offset+length-1))
+	} else if offset > 0 {
+		in.Range = new(fmt.Sprintf("bytes=%d-", offset))
+	}
+	var out *s3.GetObjectOutput
+	err := s.call(func(addressing func(*s3.Options)) (err error) {
+		out, err = s.client.GetObject(ctx, in, addressing)
 		return err
 	})
-	d.offset, d.left = d.offset+int64(n), d.left-int64(n)
-	if ended && err == nil {
-		d.left = 0
-		return n, io.EOF
+	if err != nil {
+		return objectResponse{}, err
 	}
-	return n, err
+	return objectResponse{out.Body, valueOf(out.ETag), valueOf(out.ContentRange), valueOf(out.ContentEncoding)}, nil
 }
 
-// Close implements io.Closer.
-func (d *download) Close() error {
-	body := cmp.Or[io.ReadCloser](d.body, http.NoBody)
-	d.body = nil
-	return body.Close()
+func (s *s3Service) delete(ctx context.Context, key string) error {
+	return s.call(func(addressing func(*s3.Options)) error {
+		_, err := s.client.DeleteObject(ctx, &s3.DeleteObjectInput{Bucket: &s.name, Key: &key}, addressing)
+		return err
+	})
 }
 
-// List implements [bucket.Bucket].
-func (b *s3Bucket) List(ctx context.Context, dir, after string) (objects []bucket.Object, err error) {
-	prefix := *b.key(dir) + "/"
-	in := &s3.ListObjectsV2Input{Bucket: &b.name, Prefix: &prefix}
-	if after != "" {
-		in.StartAfter = b.key(after)
+func (s *s3Service) deleteBatch(ctx context.Context, keys []string) map[string]bool {
+	in := &s3.DeleteObjectsInput{Bucket: &s.name, Delete: &types.Delete{}}
+	for _, key := range keys {
+		in.Delete.Objects = append(in.Delete.Objects, types.ObjectIdentifier{Key: &key})
 	}
-	for pages := s3.NewListObjectsV2Paginator(b.client, in); pages.HasMorePages(); {
-		var page *s3.ListObjectsV2Output
-		err := b.try(ctx, "list", dir, func() (err error) {
-			page, err = pages.NextPage(ctx)
-			return err
-		})
-		if err != nil {
-			return nil, err
-		}
-		for _, o := range page.Contents {
-			key := dir + "/" + strings.TrimPrefix(aws.ToString(o.Key), prefix)
-			objects = append(objects, bucket.Object{Key: key, Size: aws.ToInt64(o.Size), Modified: aws.ToTime(o.LastModified)})
-		}
+	var out *s3.DeleteObjectsOutput
+	err := s.call(func(addressing func(*s3.Options)) (err error) {
+		out, err = s.client.DeleteObjects(ctx, in, addressing, s3.WithAPIOptions(smithyhttp.AddContentChecksumMiddleware))
+		return err
+	})
+	if err != nil {
+		return nil
 	}
-	slices.SortFunc(objects, func(x, y bucket.Object) int { return cmp.Compare(x.Key, y.Key) }) // not all servers sort
-	return objects, nil
+	deleted := map[string]bool{}
+	for _, o := range out.Deleted {
+		deleted[valueOf(o.Key)] = true
+	}
+	return deleted
 }
 
-// Delete implements [bucket.Bucket].
-func (b *s3Bucket) Delete(ctx context.Context, keys []string) error {
-	for part := range slices.Chunk(keys, maxDeleted) {
-		in := &s3.DeleteObjectsInput{Bucket: &b.name, Delete: &types.Delete{Quiet: new(true)}}
-		for _, key := range part {
-			in.Delete.Objects = append(in.Delete.Objects, types.ObjectIdentifier{Key: b.key(key)})
-		}
-		var out *s3.DeleteObjectsOutput
-		err := b.try(ctx, "delete", part[0], func() (err error) {
-			out, err = b.client.DeleteObjects(ctx, in)
-			return err
-		})
-		if err != nil {
-			return err
-		}
-		for _, e := range out.Errors {
-			if code := aws.ToString(e.Code); code != "NoSuchKey" {
-				return fmt.Errorf("delete s3://%s/%s: %s", b.name, aws.ToString(e.Key), code)
+// list starts again from the beginning if it falls back to version 1 in the middle of a listing. remote.List removes the duplicates.
+func (s *s3Service) list(ctx context.Context, prefix, after string, token pageToken) (p page, err error) {
+	err = s.listV1.run(refusesForm, func(v1 bool) error {
+		return s.call(func(addressing func(*s3.Options)) (err error) {
+			if v1 {
+				p, err = s.listObjectsV1(ctx, prefix, cmp.Or(token.marker, after), addressing)
+			} else {
+				p, err = s.listObjectsV2(ctx, prefix, after, token.continuation, addressing)
 			}
-		}
+			return err
+		})
+	})
+	return p, err
+}
+
+func (s *s3Service) listObjectsV2(ctx context.Context, prefix, after, token string, addressing func(*s3.Options)) (page, error) {
+	in := &s3.ListObjectsV2Input{Bucket: &s.name, Prefix: &prefix, ContinuationToken: optional(token)}
+	if token == "" {
+		in.StartAfter = optional(after)
 	}
-	return nil
+	out, err := s.client.ListObjectsV2(ctx, in, addressing)
+	if err != nil {
+		return page{}, err
+	}
+	if out.Name == nil && out.IsTruncated == nil {
+		return page{}, errNotListing
+	}
+	p := page{objects: listedObjects(out.Contents, out.EncodingType)}
+	if out.IsTruncated == nil || *out.IsTruncated {
+		p.next.continuation = valueOf(out.NextContinuationToken)
+	}
+	// A server that knows only version 1 may ignore the request for version 2, and then sends no token.
+	if valueOf(out.IsTruncated) && p.next.continuation == "" {
+		return page{}, errNoNextPage
+	}
+	return p, nil
+}
+
+func (s *s3Service) listObjectsV1(ctx context.Context, prefix, marker string, addressing func(*s3.Options)) (page, error) {
+	out, err := s.client.ListObjects(ctx, &s3.ListObjectsInput{Bucket: &s.name, Prefix: &prefix, Marker: optional(marker)}, addressing)
+	if err != nil {
+		return page{}, err
+	}
+	if out.Name == nil && out.IsTruncated == nil {
+		return page{}, errNotListing
+	}
+	p := page{objects: listedObjects(out.Contents, out.EncodingType)}
+	switch {
+	case !valueOf(out.IsTruncated):
+	case valueOf(out.NextMarker) != "":
+		p.next.marker = decodeKey(*out.NextMarker, out.EncodingType)
+	case len(p.objects) > 0:
+		p.next.marker = p.objects[len(p.objects)-1].Key
+	default:
+		return page{}, errNoNextPage
+	}
+	return p, nil
+}
+
+func listedObjects(contents []types.Object, encoding types.EncodingType) []bucket.Object {
+	objects := make([]bucket.Object, len(contents))
+	for i, o := range contents {
+		objects[i] = bucket.Object{Key: decodeKey(valueOf(o.Key), encoding), Size: valueOf(o.Size), Modified: valueOf(o.LastModified)}
+	}
+	return objects
+}
+
+// decodeKey decodes a listed key if the listing says that it is URL-encoded. Zue never asks for that, because many providers get it wrong.
+func decodeKey(key string, encoding types.EncodingType) string {
+	if decoded, err := url.QueryUnescape(key); err == nil && encoding == types.EncodingTypeUrl {
+		return decoded
+	}
+	return key
 }

@@ -71,6 +71,7 @@ func checkBucket(t *testing.T, b bucket.Bucket) {
 func TestDirectoryIsLikeS3(t *testing.T) { checkBucket(t, bucket.Dir{Path: t.TempDir()}) }
 
 func TestErrorsHideCredentialsInTheEndpoint(t *testing.T) {
+	clearEnvironment(t)
 	t.Setenv("AWS_ACCESS_KEY_ID", "key")
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "secret")
 	for _, endpoint := range []string{"user:hidden@127.0.0.1", "http://127.0.0.1:1/?token=hidden"} {

@@ -152,7 +152,7 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.DurationVar(&c.member.Server.OffsetsRetention, "offsets-retention", server.DefaultOffsetsRetention, "keep the committed offsets of a consumer group without members this long")
 	f.DurationVar(&c.member.Server.TransactionalIDRetention, "transactional-id-retention", server.DefaultTransactionalIDRetention, "keep an unused transactional id this long")
 	f.DurationVar(&c.member.Server.MaxTransactionTimeout, "max-transaction-timeout", server.DefaultMaxTransactionTimeout, "refuse producers with a longer transaction.timeout.ms")
-	f.StringVar(&c.bucket, "bucket", "", "keep a continuous backup and tiered records at this `location`: s3://name/prefix or file:///directory")
+	f.StringVar(&c.bucket, "bucket", "", "keep a continuous backup and tiered records at this `location`: s3://name/prefix, azblob://container/prefix or file:///directory")
 	f.StringSliceVar(&c.formerBuckets, "former-bucket", nil, "copy the tiered records that --bucket lacks from these `locations`")
 	c.member.Backup = replication.Backup{Interval: replication.DefaultBackupInterval, Keep: replication.DefaultBackupKeep}
 	f.Var((*longDuration)(&c.member.Backup.Interval), "bucket-interval", "each acknowledged record is in the bucket within this time")
@@ -418,7 +418,7 @@ func (c *config) readBucket(check checker, flags *pflag.FlagSet) (err error) {
 // openBucket opens the location in a flag.
 func openBucket(flag, url string, create bool) (bucket.Bucket, error) {
 	if !location.IsURL(url) {
-		return nil, fmt.Errorf("--%s: must be s3://name/prefix or file:///directory", flag)
+		return nil, fmt.Errorf("--%s: %w", flag, location.ErrSyntax)
 	}
 	b, err := location.Open(context.Background(), url, create)
 	if err != nil {

@@ -126,7 +126,7 @@ func TestBucketFlags(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, replication.Backup{Bucket: bucket.Dir{Path: "/a/b", Private: true}, ScrubInterval: replication.DefaultBackupScrubInterval, Interval: time.Minute, Keep: 48 * time.Hour}, c.member.Backup)
 	for flags, want := range map[string]string{
-		"--bucket=":                                "--bucket: must be s3://name/prefix or file:///directory",
+		"--bucket=":                                "--bucket: must be s3://name/prefix, azblob://container/prefix or file:///directory",
 		"--bucket /dir":                            "--bucket: must be s3://",
 		"--bucket file://dir":                      "--bucket: must be s3://",
 		"--bucket s3://":                           "--bucket: must be s3://",

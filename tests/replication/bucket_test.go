@@ -199,7 +199,7 @@ func testAllDisksLost(t *testing.T, s3 *seaweed.Server, prefix string) {
 	began := time.Now().UnixMilli()
 	u.awaitBucket("a new base", func(b *wire.BucketStatus) bool { return b.NewestBase > began })
 	s3.SetFaults(func(r *http.Request) seaweed.Fault {
-		if r.Method == http.MethodPost { // without deletions, the next moment stays restorable on a slow machine
+		if r.Method == http.MethodPost || r.Method == http.MethodDelete { // without deletions, the next moment stays restorable on a slow machine
 			return seaweed.Fault{Status: 403}
 		}
 		return flaky(r)

@@ -1,0 +1,127 @@
+package location
+
+import (
+	"context"
+	"encoding/xml"
+	"errors"
+	"io"
+	"net/http"
+	"strings"
+
+	"github.com/Azure/azure-sdk-for-go/sdk/azcore"
+	"github.com/Azure/azure-sdk-for-go/sdk/azcore/policy"
+	"github.com/Azure/azure-sdk-for-go/sdk/azcore/runtime"
+	"github.com/Azure/azure-sdk-for-go/sdk/azcore/streaming"
+	"github.com/Azure/azure-sdk-for-go/sdk/storage/azblob/blob"
+	"github.com/Azure/azure-sdk-for-go/sdk/storage/azblob/container"
+
+	"github.com/zue-log/zue/storage/bucket"
+)
+
+// azureAPIVersion has all that Zue needs, including uploads of 5,000 MiB in one request. The SDK would ask for the newest version,
+// which reaches Azure's regions and Azurite only months later.
+const azureAPIVersion = "2021-12-02"
+
+// azureService is a container of Azure Blob Storage. Each object is a block blob.
+type azureService struct{ *azureAccount }
+
+func openAzure(_ context.Context, name string, dial dialFunc) (service, error) {
+	transport := http.DefaultTransport.(*http.Transport).Clone()
+	dial.configure(transport)
+	account, err := openAzureAccount(name, &container.ClientOptions{ClientOptions: azcore.ClientOptions{
+		Transport:       objectClient{transport.RoundTrip},
+		Retry:           policy.RetryOptions{MaxRetries: -1}, // see remote.try
+		PerCallPolicies: []policy.Policy{versionPolicy{}},
+	}})
+	if err != nil {
+		return nil, err
+	}
+	return azureService{account}, nil
+}
+
+// versionPolicy makes each request ask for azureAPIVersion.
+type versionPolicy struct{}
+
+// Do implements [policy.Policy].
+func (versionPolicy) Do(request *policy.Request) (*http.Response, error) {
+	header := request.Raw().Header
+	delete(header, "x-ms-version") // the SDK does not use the canonical spelling
+	header.Set("X-Ms-Version", azureAPIVersion)
+	return request.Next()
+}
+
+// azureError converts an error of the SDK to a *responseError, if Azure has responded with an error.
+func azureError(err error) error {
+	failed, ok := errors.AsType[*azcore.ResponseError](err)
+	if !ok {
+		return err
+	}
+	document := struct{ Message string }{Message: http.StatusText(failed.StatusCode)}
+	if body, err := runtime.Payload(failed.RawResponse); err == nil {
+		_ = xml.Unmarshal(body, &document) // a proxy's response has no message
+	}
+	message, _, _ := strings.Cut(document.Message, "\n") // the other lines have the request's id and time
+	return &responseError{failed.StatusCode, failed.ErrorCode, message}
+}
+
+func (s azureService) put(ctx context.Context, key string, size int64, write func(io.Writer) error) error {
+	return stream(write, func(body io.Reader) error {
+		// The SDK demands a body that can seek, but without retries it seeks only to learn the size.
+		sized := io.NewSectionReader(&sequentialReader{source: body}, 0, size)
+		_, err := s.client().NewBlockBlobClient(key).Upload(ctx, streaming.NopCloser(sized), nil)
+		return azureError(err)
+	})
+}
+
+// sequentialReader is an io.ReaderAt for a stream, which can be read only once and in order.
+type sequentialReader struct {
+	source io.Reader
+	offset int64
+}
+
+// ReadAt implements io.ReaderAt. If the HTTP client rewinds the body to send it again, the error makes remote.try start a new stream.
+func (r *sequentialReader) ReadAt(p []byte, offset int64) (int, error) {
+	if offset != r.offset {
+		return 0, io.ErrUnexpectedEOF
+	}
+	n, err := io.ReadFull(r.source, p)
+	r.offset += int64(n)
+	return n, err
+}
+
+func (s azureService) get(ctx context.Context, key string, offset, length int64) (objectResponse, error) {
+	options := &blob.DownloadStreamOptions{Range: blob.HTTPRange{Offset: offset, Count: length}}
+	out, err := s.client().NewBlobClient(key).DownloadStream(ctx, options)
+	if err != nil {
+		return objectResponse{}, azureError(err)
+	}
+	return objectResponse{out.Body, string(valueOf(out.ETag)), valueOf(out.ContentRange), valueOf(out.ContentEncoding)}, nil
+}
+
+func (s azureService) delete(ctx context.Context, key string) error {
+	_, err := s.client().NewBlobClient(key).Delete(ctx, nil)
+	return azureError(err)
+}
+
+// list always begins at the prefix, because azureAPIVersion cannot begin after a key.
+func (s azureService) list(ctx context.Context, prefix, _ string, token pageToken) (page, error) {
+	options := &container.ListBlobsFlatOptions{Prefix: &prefix, Marker: optional(token.marker), Include: container.ListBlobsInclude{Metadata: true}}
+	out, err := s.client().NewListBlobsFlatPager(options).NextPage(ctx)
+	if err != nil {
+		return page{}, azureError(err)
+	}
+	if out.Segment == nil {
+		return page{}, errNotListing
+	}
+	p := page{next: pageToken{marker: valueOf(out.NextMarker)}}
+	for _, item := range out.Segment.BlobItems {
+		if valueOf(item.Metadata["hdi_isfolder"]) == "true" { // an account with a hierarchical namespace lists its directories
+			continue
+		}
+		properties := valueOf(item.Properties)
+		p.objects = append(p.objects, bucket.Object{
+			Key: valueOf(item.Name), Size: valueOf(properties.ContentLength), Modified: valueOf(properties.LastModified),
+		})
+	}
+	return p, nil
+}

@@ -1,0 +1,124 @@
+package location
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/url"
+	"os"
+	"regexp"
+	"strings"
+	"sync"
+
+	"github.com/Azure/azure-sdk-for-go/sdk/azcore"
+	"github.com/Azure/azure-sdk-for-go/sdk/azidentity"
+	"github.com/Azure/azure-sdk-for-go/sdk/storage/azblob/container"
+)
+
+// The variables that name a storage account, in the order of their precedence.
+const (
+	connectionFileVariable = "AZURE_STORAGE_CONNECTION_STRING_FILE"
+	connectionVariable     = "AZURE_STORAGE_CONNECTION_STRING"
+	accountVariable        = "AZURE_STORAGE_ACCOUNT"
+)
+
+var (
+	accountName      = regexp.MustCompile(`^[a-z0-9]{3,24}$`)
+	connectionSecret = regexp.MustCompile(`(?:AccountKey|sig)=([^;&]+)`)
+
+	// errConnectionString replaces the errors of the SDK, which can contain parts of the connection string.
+	errConnectionString = errors.New("the connection string must have AccountName and AccountKey, or BlobEndpoint and SharedAccessSignature")
+)
+
+// azureAccount provides a client for a container that has the current credentials.
+type azureAccount struct {
+	containerName string
+	options       *container.ClientOptions
+	file          string // with the connection string; empty if the credentials come from elsewhere
+
+	mu               sync.Mutex // guards the fields below
+	current          *container.Client
+	connectionString string // of current; empty for an identity, whose tokens the SDK renews
+}
+
+func openAzureAccount(containerName string, options *container.ClientOptions) (*azureAccount, error) {
+	a := &azureAccount{containerName: containerName, options: options, file: os.Getenv(connectionFileVariable)}
+	account, key := os.Getenv(accountVariable), os.Getenv("AZURE_STORAGE_KEY")
+	switch {
+	case a.file != "":
+		return a, a.readFile()
+	case os.Getenv(connectionVariable) != "":
+		return a, a.useConnectionString(os.Getenv(connectionVariable))
+	case !accountName.MatchString(account):
+		return nil, fmt.Errorf("set %s to the name of the storage account, or set %s or %s", accountVariable, connectionVariable, connectionFileVariable)
+	case key != "":
+		return a, a.useConnectionString("AccountName=" + account + ";AccountKey=" + key)
+	}
+	return a, a.useIdentity(account)
+}
+
+// useIdentity authenticates with Microsoft Entra ID, for example as the managed identity of the machine.
+func (a *azureAccount) useIdentity(account string) error {
+	options := &azidentity.DefaultAzureCredentialOptions{ClientOptions: azcore.ClientOptions{Transport: a.options.Transport}}
+	identity, err := azidentity.NewDefaultAzureCredential(options)
+	if err != nil {
+		return fmt.Errorf("find an Azure identity: %w", err)
+	}
+	a.current, err = container.NewClient("https://"+account+".blob.core.windows.net/"+a.containerName, identity, a.options)
+	return err
+}
+
+func (a *azureAccount) readFile() error {
+	data, err := os.ReadFile(a.file)
+	if err != nil { // not wrapped, because callers take fs.ErrNotExist for a missing object
+		return fmt.Errorf("%s: %v", connectionFileVariable, err)
+	}
+	return a.useConnectionString(strings.TrimSpace(string(data)))
+}
+
+// useConnectionString replaces the client. It refuses to move to another account, where the objects that were stored so far are missing.
+func (a *azureAccount) useConnectionString(text string) error {
+	if a.current != nil && text == a.connectionString {
+		return nil
+	}
+	client, err := container.NewClientFromConnectionString(text, a.containerName, a.options)
+	if err != nil {
+		return errConnectionString
+	}
+	if a.current != nil && addressOf(client) != addressOf(a.current) {
+		return errors.New("the connection string now names another account or endpoint, which needs a restart")
+	}
+	a.current = client
+	a.connectionString = text
+	return nil
+}
+
+// addressOf returns the URL of a container without a shared access signature.
+func addressOf(client *container.Client) string {
+	address, _, _ := strings.Cut(client.URL(), "?")
+	return address
+}
+
+func (a *azureAccount) client() *container.Client {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.current
+}
+
+// authenticate keeps the previous credentials while the file is unusable, for example half written. It reports the file's problem
+// only when Azure refuses the previous credentials.
+func (a *azureAccount) authenticate(_ context.Context, refused bool) (secrets []string, err error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.file != "" {
+		err = a.readFile()
+	}
+	for _, match := range connectionSecret.FindAllStringSubmatch(a.connectionString, -1) {
+		decoded, _ := url.PathUnescape(match[1]) // empty if the encoding is invalid
+		secrets = append(secrets, match[1], decoded)
+	}
+	if !refused {
+		return secrets, nil
+	}
+	return secrets, err
+}

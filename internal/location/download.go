@@ -1,0 +1,135 @@
+package location
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/http"
+)
+
+// objectResponse is the response to a request for an object or a range of it. A missing header is an empty string.
+type objectResponse struct {
+	body                                io.ReadCloser
+	etag, contentRange, contentEncoding string
+}
+
+// Get implements [bucket.Bucket]. If a body is cut short, the result asks for the rest.
+func (b *remote) Get(ctx context.Context, key string, offset, length int64) (io.ReadCloser, error) {
+	d := &download{bucket: b, ctx: ctx, key: key, offset: offset, left: length}
+	err := b.try(ctx, "read", key, d.open)
+	if err == nil {
+		return d, nil
+	}
+	_ = d.Close() // open may have succeeded just before ctx ended
+	if responseIn(err).status == http.StatusRequestedRangeNotSatisfiable {
+		return http.NoBody, nil
+	}
+	if err := b.confirmMissing(ctx, key, err); err != nil {
+		return nil, err
+	}
+	return nil, fmt.Errorf("read %s/%s: %w", b, key, fs.ErrNotExist)
+}
+
+// download reads a range of an object.
+type download struct {
+	bucket *remote
+	ctx    context.Context
+	key    string
+	offset int64 // of the next byte
+	left   int64 // negative: all
+	size   int64 // of the object; 0 if no response has stated it
+	etag   string
+	body   io.ReadCloser // nil after an error
+}
+
+// open requests the bytes that are left.
+func (d *download) open() error {
+	response, err := d.bucket.service.get(d.ctx, d.bucket.wholeKey(d.key), d.offset, max(d.left, 0))
+	if err != nil {
+		return err
+	}
+	if err := d.seek(response); err != nil {
+		_ = response.body.Close() // only read
+		return err
+	}
+	d.body = response.body
+	d.etag = response.etag
+	return nil
+}
+
+// seek checks that a response continues the download, and skips its bytes before the offset, because HTTP allows a server to ignore Range.
+func (d *download) seek(response objectResponse) error {
+	// Comparing ETags here, instead of sending If-Match, does not depend on the provider's support for conditional requests.
+	if d.etag != "" && response.etag != d.etag {
+		return errors.New("the object was replaced during the download")
+	}
+	if response.contentEncoding == "gzip" {
+		return errors.New("the provider or a proxy has compressed the response although the request forbids it")
+	}
+	var first, last int64
+	if response.contentRange != "" {
+		fields, _ := fmt.Sscanf(response.contentRange, "bytes %d-%d/%d", &first, &last, &d.size) // the size may be "*"
+		if fields < 2 || first > d.offset {
+			return fmt.Errorf("the response has the range %q instead of one that begins at byte %d", response.contentRange, d.offset)
+		}
+	}
+	_, err := io.CopyN(io.Discard, response.body, d.offset-first)
+	if err == io.EOF { // the object ends before the offset
+		return nil
+	}
+	return err
+}
+
+// Read implements io.Reader.
+func (d *download) Read(p []byte) (int, error) {
+	if d.left > 0 {
+		p = p[:min(int64(len(p)), d.left)]
+	}
+	n := 0
+	if d.left != 0 && d.body != nil {
+		n, _ = d.readBody(p) // after an error, the download is resumed below
+	}
+	if d.left == 0 {
+		return n, io.EOF
+	}
+	if n > 0 || d.body != nil {
+		return n, nil
+	}
+	err := d.bucket.try(d.ctx, "read", d.key, func() (err error) {
+		if err := d.open(); err != nil {
+			return err
+		}
+		n, err = d.readBody(p)
+		return err
+	})
+	return n, err
+}
+
+// readBody reads from the current response, and closes it after an error. It returns the error only if there was no progress.
+func (d *download) readBody(p []byte) (int, error) {
+	n, err := d.body.Read(p)
+	d.offset += int64(n)
+	d.left -= int64(n)
+	if err == nil {
+		return n, nil
+	}
+	_ = d.Close() // only read
+	// A response that ends before the object does had a shorter range than was requested.
+	if err == io.EOF && d.offset >= d.size {
+		d.left = 0
+	}
+	if n > 0 || d.left == 0 {
+		return n, nil
+	}
+	return 0, err
+}
+
+// Close implements io.Closer.
+func (d *download) Close() error {
+	body := cmp.Or[io.ReadCloser](d.body, http.NoBody)
+	d.body = nil
+	return body.Close()
+}

@@ -1,0 +1,240 @@
+package location
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"path"
+	"slices"
+	"strings"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/zue-log/zue/storage/bucket"
+)
+
+const (
+	// parallelRequests is the number of small requests, such as deletions, that one call has in flight.
+	parallelRequests = 16
+	// maxBatchKeys is the number of keys that S3 accepts in one request.
+	maxBatchKeys = 1000
+)
+
+// service is the API of an object store. Its methods take whole keys, including the location's prefix. They leave retries to [remote],
+// and return a *responseError if the provider has responded with an error.
+type service interface {
+	// authenticate updates the credentials for the following requests, and returns their secret parts. refused says that the provider
+	// has just rejected the credentials.
+	authenticate(ctx context.Context, refused bool) (secrets []string, err error)
+	put(ctx context.Context, key string, size int64, write func(io.Writer) error) error
+	// get requests a range of an object. A length of 0 means up to the end.
+	get(ctx context.Context, key string, offset, length int64) (objectResponse, error)
+	// list returns the page of a listing that begins at a token, which is empty for the first page. The page may ignore after.
+	list(ctx context.Context, prefix, after string, token pageToken) (page, error)
+	delete(ctx context.Context, key string) error
+}
+
+// batchDeleter is a service that can delete up to maxBatchKeys objects in one request.
+type batchDeleter interface {
+	// deleteBatch returns the keys that the provider reports as deleted: none if the request fails.
+	deleteBatch(ctx context.Context, keys []string) map[string]bool
+}
+
+// page is a part of a listing. It can be empty although further pages follow.
+type page struct {
+	objects []bucket.Object
+	next    pageToken // zero on the last page
+}
+
+// pageToken says where a listing continues. At most one of its fields is set.
+type pageToken struct {
+	continuation string // of S3's ListObjectsV2
+	marker       string // of S3's ListObjects, and of Azure
+}
+
+// remote is a prefix in an object store. It has everything that does not depend on the store's API: retries, resumed downloads, and the
+// checks that keep an odd response from looking like a missing object.
+type remote struct {
+	service              service
+	scheme, name, prefix string
+}
+
+// String implements [bucket.Bucket].
+func (b *remote) String() string { return b.scheme + "://" + path.Join(b.name, b.prefix) }
+
+func (b *remote) wholeKey(key string) string { return path.Join(b.prefix, key) }
+
+// Put implements [bucket.Bucket].
+func (b *remote) Put(ctx context.Context, key string, size int64, write func(io.Writer) error) error {
+	var sourceErr error // is neither retried nor reworded
+	source := func(w io.Writer) error {
+		err := write(w)
+		if err != nil && !errors.Is(err, io.ErrClosedPipe) {
+			sourceErr = err
+		}
+		return err
+	}
+	err := b.try(ctx, "write", key, func() error {
+		err := b.service.put(ctx, b.wholeKey(key), size, source)
+		if sourceErr != nil {
+			return nil
+		}
+		return err
+	})
+	return cmp.Or(sourceErr, err)
+}
+
+// stream lets send read what write writes, so that an upload needs no copy of the object in memory. It fails if send succeeds without
+// having read everything.
+func stream(write func(io.Writer) error, send func(body io.Reader) error) error {
+	body, w := io.Pipe()
+	written := make(chan error)
+	go func() {
+		err := write(w)
+		w.CloseWithError(err)
+		written <- err
+	}()
+	err := send(struct{ io.Reader }{body}) // the AWS SDK would send an *io.PipeReader without its length
+	_ = body.Close()                       // it always succeeds
+	return cmp.Or(err, <-written)
+}
+
+// List implements [bucket.Bucket].
+func (b *remote) List(ctx context.Context, dir, after string) ([]bucket.Object, error) {
+	prefix := b.wholeKey(dir) + "/"
+	if after != "" {
+		after = b.wholeKey(after)
+	}
+	objects, err := b.listPages(ctx, dir, prefix, after)
+	if err != nil {
+		return nil, err
+	}
+	// Web consoles and stores that are built on a file system list folders as objects whose keys end with a slash.
+	objects = slices.DeleteFunc(objects, func(o bucket.Object) bool { return o.Key <= after || strings.HasSuffix(o.Key, "/") })
+	for i, o := range objects {
+		objects[i].Key = dir + "/" + strings.TrimPrefix(o.Key, prefix)
+	}
+	// Not all providers sort, and some repeat the last key of a page on the next page.
+	slices.SortFunc(objects, func(x, y bucket.Object) int { return cmp.Compare(x.Key, y.Key) })
+	return slices.CompactFunc(objects, func(x, y bucket.Object) bool { return x.Key == y.Key }), nil
+}
+
+// listPages returns the objects on all pages of a listing, with their whole keys. Errors call the listing name.
+func (b *remote) listPages(ctx context.Context, name, prefix, after string) ([]bucket.Object, error) {
+	var objects []bucket.Object
+	var token pageToken
+	requested := map[pageToken]bool{}
+	for !requested[token] {
+		requested[token] = true
+		var p page
+		err := b.try(ctx, "list", name, func() (err error) {
+			p, err = b.service.list(ctx, prefix, after, token)
+			return cmp.Or(err, p.check(prefix))
+		})
+		if err != nil {
+			return nil, err
+		}
+		objects = append(objects, p.objects...)
+		token = p.next
+		if token == (pageToken{}) {
+			return objects, nil
+		}
+	}
+	return nil, fmt.Errorf("list %s/%s: the provider returns the same page again and again", b, name)
+}
+
+// check refuses a page from which garbage collection would draw wrong conclusions. For example, an object without a time would look
+// old enough to be deleted.
+func (p page) check(prefix string) error {
+	for _, o := range p.objects {
+		if !strings.HasPrefix(o.Key, prefix) {
+			return fmt.Errorf("the listing has the key %q, which does not begin with the requested prefix", o.Key)
+		}
+		if o.Modified.Unix() <= 0 && !strings.HasSuffix(o.Key, "/") {
+			return fmt.Errorf("the listing has no modification time for the key %q", o.Key)
+		}
+	}
+	return nil
+}
+
+// confirmMissing returns nil if the error of a request means that the object does not exist, and an error otherwise. The status 404 is
+// not enough, because it also comes for a missing bucket, and from a proxy that has lost its backend. So a listing must agree.
+func (b *remote) confirmMissing(ctx context.Context, key string, err error) error {
+	response := responseIn(err)
+	if response.status != http.StatusNotFound || response.isMissingBucket() {
+		return err
+	}
+	whole := b.wholeKey(key)
+	objects, listErr := b.listPages(ctx, key, whole, "")
+	if listErr != nil {
+		return listErr
+	}
+	// If the provider has named the error, a listed object was created between the two requests.
+	listed := slices.ContainsFunc(objects, func(o bucket.Object) bool { return o.Key == whole })
+	if listed && !response.isMissingObject() {
+		return err
+	}
+	return nil
+}
+
+// Delete implements [bucket.Bucket]. What a batch has not deleted, for whatever reason, is deleted object by object, because no form of
+// S3's DeleteObjects works everywhere: Oracle demands Content-MD5, Tigris has refused that header, and Google the whole operation.
+func (b *remote) Delete(ctx context.Context, keys []string) error {
+	for batch := range slices.Chunk(keys, maxBatchKeys) {
+		if err := b.deleteEach(ctx, b.deleteBatch(ctx, batch)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// deleteBatch tries once to delete several objects in one request, and returns the keys whose deletion the provider has not confirmed.
+func (b *remote) deleteBatch(ctx context.Context, keys []string) []string {
+	deleter, ok := b.service.(batchDeleter)
+	if !ok || len(keys) == 1 {
+		return keys
+	}
+	wholeKeys := make([]string, len(keys))
+	for i, key := range keys {
+		wholeKeys[i] = b.wholeKey(key)
+	}
+	deleted := deleter.deleteBatch(ctx, wholeKeys)
+	return slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return deleted[b.wholeKey(key)] })
+}
+
+func (b *remote) deleteEach(ctx context.Context, keys []string) error {
+	return forEachKey(ctx, keys, func(ctx context.Context, key string) error {
+		err := b.try(ctx, "delete", key, func() error { return b.service.delete(ctx, b.wholeKey(key)) })
+		if err != nil {
+			return b.confirmMissing(ctx, key, err)
+		}
+		return nil
+	})
+}
+
+// forEachKey calls do concurrently for each key, and stops at the first error.
+func forEachKey(ctx context.Context, keys []string, do func(ctx context.Context, key string) error) error {
+	group, groupCtx := errgroup.WithContext(ctx)
+	group.SetLimit(parallelRequests)
+	for _, key := range keys {
+		if groupCtx.Err() != nil {
+			break
+		}
+		group.Go(func() error { return do(groupCtx, key) })
+	}
+	return cmp.Or(group.Wait(), ctx.Err())
+}
+
+// valueOf returns an optional field of an SDK's response, or the zero value if the field is absent.
+func valueOf[T any](field *T) T { return *cmp.Or(field, new(T)) }
+
+// optional returns an optional field for an SDK's request, which is absent if the text is empty.
+func optional(text string) *string {
+	if text == "" {
+		return nil
+	}
+	return &text
+}
