@@ -25,8 +25,7 @@ func TestBackupAndTieringInAzure(t *testing.T) {
 	topic.produce(10)
 	old.awaitUpload()
 	old.loseDisks()
-	verified := run(t, "backup", "verify", location)
-	require.Zero(t, verified.Code, "%s%s", verified.Stdout, verified.Stderr)
+	harness.Command(t, harness.Server, "verify", location)
 
 	restored := &cluster{t: t}
 	restored.connect = restored.connectPastDoors
