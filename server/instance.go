@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zue-log/zue/internal/health"
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/transport"
 	"github.com/zue-log/zue/net/wire"
@@ -95,6 +96,9 @@ func (m *Member) openLog() (*storage.Log, error) {
 	recovery := log.Recovery()
 	m.logger.Info("log opened", "node", m.opts.Self, "data_dir", m.opts.Dir, "first_offset", log.FirstOffset(), "end_offset", log.LastPlace().Offset,
 		"sync", o.Sync.String(), "bytes_scanned", recovery.Scanned, "torn_bytes_cut", recovery.Torn)
+	for _, path := range cutFiles(log) {
+		m.logger.Warn(health.CutProblem(path))
+	}
 	return log, nil
 }
 
@@ -263,6 +267,7 @@ func (in *instance) describe(st *wire.Status) {
 	st.Connections, st.Security.Guests, st.Security.FailedLogins = stats.Connections, stats.Guests, stats.FailedLogins
 	st.Transactions = in.transactionsStatus()
 	in.describeBucket(st)
+	st.CutFiles = cutFiles(in.log)
 	st.Erasure.OldDirectories = oldDirectories(in.member.opts.Dir)
 	st.Warnings = append(st.Warnings, in.member.warnings()...)
 	if warning := in.setupWarning.Load(); warning != nil {

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/zue-log/zue/replication/rebuild"
+	"github.com/zue-log/zue/storage"
 )
 
 // oldDirectories returns the directories with former logs of the data directory dir. No deadline applies to their records.
@@ -24,6 +25,17 @@ func withPrefix(dir, prefix string) (paths []string) {
 	for _, e := range entries {
 		if strings.HasPrefix(e.Name(), prefix) {
 			paths = append(paths, filepath.Join(dir, e.Name()))
+		}
+	}
+	return paths
+}
+
+// cutFiles returns the cut files of a log with absolute paths, so that the command in a warning works in any directory.
+func cutFiles(log *storage.Log) []string {
+	paths := log.CutFiles()
+	for i, path := range paths {
+		if absolute, err := filepath.Abs(path); err == nil {
+			paths[i] = absolute
 		}
 	}
 	return paths

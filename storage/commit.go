@@ -56,6 +56,9 @@ func (l *Log) commit(g *group) (final bool, err error) {
 	if g.tables {
 		s.addRows(g.buf, s.end.Load())
 	}
+	if l.opts.ManualCommit && l.opts.Sync.always() {
+		l.noteReplicaSync(g.after.Index)
+	}
 	s.last = g.after
 	s.end.Add(int64(len(g.buf)))
 	if g.rolls() {

@@ -36,6 +36,7 @@ type Log struct {
 	fs        vfs.FS
 	lock      io.Closer
 	recovery  Recovery
+	cutFiles  []string      // names: see CutFiles
 	state     *stateFile    // its mutex may be locked while mu is held
 	term      uint64        // the lowest term for new entries
 	durable   atomic.Uint64 // the durable mark: all entries up to this index are durable
@@ -111,7 +112,7 @@ type tail struct {
 }
 
 // Open opens the log in dir, and creates both if they do not exist. After a crash it cuts off the end of the log if
-// that was only partly written (see [Log.Recovery]), and makes all other entries durable. With Options.ReadOnly it
+// that was incomplete or damaged (see [Log.CutFiles]), and makes all other entries durable. With Options.ReadOnly it
 // changes nothing.
 //
 // Errors wrap

@@ -18,8 +18,8 @@ import (
 type Recovery struct {
 	// Scanned is the number of bytes of entries that were read and checked. It is 0 after a clean close.
 	Scanned int64
-	// Torn is the number of bytes, up to the last one that was not zero, that were cut off after the last intact entry,
-	// because they were never durable.
+	// Torn is the number of bytes, up to the last one that was not zero, that were cut off after the last intact entry.
+	// Nothing proves that they were durable, but they may have been acknowledged: see [Log.CutFiles].
 	Torn int64
 	// IndexesRebuilt is the number of index files that were missing or not usable.
 	IndexesRebuilt int
@@ -32,6 +32,7 @@ func (l *Log) Recovery() Recovery { return l.recovery }
 type recovering struct {
 	*Log
 	starts   []uint64 // indexes of the segments' first entries, from the file names
+	obsolete []uint64 // the same for the segments before the origin
 	segments []*segment
 	limit    uint64 // the highest index that the current segment can have: truncated entries may follow it
 	at       Place  // after the last intact entry
@@ -44,8 +45,8 @@ type recovering struct {
 	used         []*summary
 }
 
-// recover opens the segments and scans those without a footer. It cuts off the end of the log if that was never
-// durable, and makes all other entries durable.
+// recover opens the segments and scans those without a footer. It cuts off the end of the log if that is invalid
+// and not known to have been durable, and makes all other entries durable.
 func (l *Log) recover() (err error) {
 	defer catchFault(l.dir, &err, debug.SetPanicOnFault(true))
 	r := &recovering{Log: l, mark: l.state.mark}
@@ -65,10 +66,6 @@ func (l *Log) recover() (err error) {
 	l.summaries.update(func([]*summary) []*summary { return r.used })
 	if err != nil {
 		return err
-	}
-	if l.recovery.Torn > 0 {
-		l.opts.Logger.Warn("cut off bytes that were never durable", "dir", l.dir, "bytes", l.recovery.Torn,
-			"end_offset", r.at.Offset)
 	}
 	l.first.Store(new(Place(r.state.now.Origin)))
 	l.base.Store(l.first.Load())
@@ -136,6 +133,8 @@ func (r *recovering) list() error {
 		case ok && hasSegment && ext == ".index":
 			r.indexed[first] = true
 		case ok && hasSegment, name == lockName, name == layout.StateName:
+		case IsCutFile(name):
+			r.cutFiles = append(r.cutFiles, name)
 		case (ok || isTemp(name)) && r.opts.ReadOnly:
 		case ok, isTemp(name):
 			if err := r.fs.Remove(r.path(name)); err != nil {
@@ -148,7 +147,7 @@ func (r *recovering) list() error {
 	return nil
 }
 
-// begin sets r.at to the place before the log's first entry, and finishes an interrupted Reset or TruncatePrefix.
+// begin sets r.at to the place before the log's first entry, and finishes an interrupted Reset.
 func (r *recovering) begin() error {
 	now := r.state.now
 	switch {
@@ -182,9 +181,8 @@ func (r *recovering) begin() error {
 	default:
 		// According to the state, the segments before the origin are no longer part of the log.
 		n, _ := slices.BinarySearch(r.starts, now.Origin.Index+1)
-		if err := r.drop(0, n); err != nil {
-			return err
-		}
+		r.obsolete = r.starts[:n]
+		r.starts = r.starts[n:]
 	}
 	r.at = r.state.now.Origin
 	r.mark = r.state.mark
@@ -281,8 +279,8 @@ func (r *recovering) openAll() error {
 			return errors.Join(s.corrupt(0, s.first(), s.before.Offset, errName), s.release())
 		}
 		if s.before != r.at {
-			// Entries before this segment are missing. If they were durable once, that is corruption. Otherwise this
-			// segment was never durable either.
+			// Entries before this segment are missing. If they were durable once, that is corruption. Otherwise the
+			// log ends before this segment.
 			if i == 0 || r.segments[i-1].sealed || s.before.Index == r.at.Index {
 				return errors.Join(s.corrupt(0, r.at.Index+1, r.at.Offset, layout.ErrBreak), s.release())
 			}
@@ -572,8 +570,8 @@ func (s *segment) footerFollows(pos int64) bool {
 	return err == nil && f.End == pos
 }
 
-// cut ends the log at r.at, in segment i. If any entry after it was durable once, cut fails and changes nothing;
-// otherwise it removes the later segments, and overwrites the bytes after r.at with zeros.
+// cut ends the log at r.at, in segment i. If any entry after it is known to have been durable, cut fails and changes nothing.
+// Otherwise it saves the bytes after r.at, removes the later segments, and overwrites the rest of segment i with zeros.
 func (r *recovering) cut(i int, why error) error {
 	s := r.segments[i]
 	pos := s.end.Load()
@@ -604,6 +602,9 @@ func (r *recovering) cut(i int, why error) error {
 	if r.opts.ReadOnly {
 		return nil // readers see nothing after the end
 	}
+	if err := r.saveCuts(i, used); err != nil {
+		return fmt.Errorf("save the invalid end of the log: %w; nothing was cut off: check the disk and its free space", err)
+	}
 	r.recovery.Torn += torn
 	if err := r.drop(i+1, len(r.starts)); err != nil {
 		return err
@@ -616,6 +617,12 @@ func (r *recovering) cut(i int, why error) error {
 func (r *recovering) finish() error {
 	if r.opts.ReadOnly {
 		return nil
+	}
+	// Only now is it known that the state file fits the segments. That of another log must not make recovery remove any.
+	for _, first := range slices.Backward(r.obsolete) {
+		if err := r.removeFiles(first); err != nil {
+			return err
+		}
 	}
 	for i, s := range r.segments {
 		if s.sealed {

@@ -133,7 +133,8 @@ func TestTornTail(t *testing.T) {
 				require.Zero(t, l.Recovery().Torn)
 			} else {
 				require.Positive(t, l.Recovery().Torn)
-				require.Contains(t, out.String(), fmt.Sprintf("bytes=%d", l.Recovery().Torn))
+				require.Contains(t, out.String(), "may have been acknowledged")
+				require.Len(t, l.CutFiles(), 1)
 			}
 			require.True(t, layout.IsZero(l.active.b[l.active.end.Load():]), "bytes are left after the end")
 			// The next append gets the same offset.

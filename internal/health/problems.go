@@ -145,7 +145,8 @@ func (c *Cluster) Problems() (found []Problem) {
 			add(false, "node %d: it may open only %d files, and needs up to %d: raise the limit (ulimit -n, or LimitNOFILE in its systemd unit)", n.ID, h.MaxFiles, least)
 		}
 	}
-	return slices.Concat(found, c.Bucket(), c.Tier(), c.Transactions(), minor, c.bootstrapProblems(), c.erasure(), c.Lagging(), c.differences())
+	return slices.Concat(found, c.cuts(), c.Bucket(), c.Tier(), c.Transactions(), minor,
+		c.certificates(), c.bootstrapProblems(), c.erasure(), c.Lagging(), c.differences())
 }
 
 // Lagging returns the members that are not in sync.

@@ -41,7 +41,9 @@ type Status struct {
 	// BootstrapsAlone says that the server's command line would start a new cluster in an empty directory, without asking another node.
 	BootstrapsAlone bool `json:"bootstraps_alone,omitempty"`
 
-	Erasure  ErasureStatus  `json:"erasure"`
+	Erasure ErasureStatus `json:"erasure"`
+	// CutFiles has the paths of the files with bytes that recovery has cut from the log, until an operator deletes them.
+	CutFiles []string       `json:"cut_files,omitempty"`
 	Host     HostStatus     `json:"host"`
 	Topics   TopicsStatus   `json:"topics"`
 	Security SecurityStatus `json:"security"`
@@ -218,6 +220,10 @@ type SecurityStatus struct {
 	// TLS is "off", "optional" or "required". CertificateExpires is a Unix time in seconds; 0 without TLS.
 	TLS                string `json:"tls"`
 	CertificateExpires int64  `json:"certificate_expires,omitempty"`
+	// FirstExpiry is like CertificateExpires, but also covers the intermediate certificates and those of the CAs. Expiring has a
+	// message for each of these certificates that expires within 14 days.
+	FirstExpiry int64    `json:"first_expiry,omitempty"`
+	Expiring    []string `json:"expiring,omitempty"`
 	// LoginRequired reports that the cluster has users.
 	LoginRequired bool `json:"login_required"`
 	// Secrets identifies the cluster's secrets that this node has loaded, in order: see [KeyUser].

@@ -142,6 +142,7 @@ func (n *node) checkRecovery() {
 			n.violated("node %d has lost durable entry %d: its log has %+v to %+v, %v", n.id, n.last, first, last, err)
 		}
 	}
+	n.checkCuts()
 	if n.truncatedFrom == 0 && !n.damaged {
 		for i := max(n.last, first.Index) + 1; i <= last.Index; i++ {
 			if p, err := n.log.PlaceAfter(i); err == nil && p.Term != n.startedTerms[i] {
@@ -157,6 +158,22 @@ func (n *node) checkRecovery() {
 	n.chains = map[uint64]uint64{first.Index: first.Chain}
 	n.last = first.Index
 	n.markDurable(first.Index+1, last.Index)
+}
+
+// checkCuts checks that recovery has saved the bytes that it has cut. It then deletes the cut files, as an operator does.
+func (n *node) checkCuts() {
+	n.disk.Inject(nil)
+	defer n.disk.Inject(n.inject)
+	// Recovery does not save the footer that an interrupted sealing leaves, which ends less than this many bytes after the entries.
+	const footerReach = 1024
+	if torn := n.log.Recovery().Torn; torn > footerReach && len(n.log.CutFiles()) == 0 {
+		n.violated("node %d has cut %d bytes from its log without saving them", n.id, torn)
+	}
+	for _, path := range n.log.CutFiles() {
+		if err := errors.Join(n.disk.Remove(path), n.disk.SyncDir(dir)); err != nil {
+			n.violated("node %d cannot delete %s: %v", n.id, path, err)
+		}
+	}
 }
 
 // copy runs a repair that copies entries. It may remove entries that are not committed.

@@ -128,6 +128,7 @@ var plantedBugs = []plantedBug{
 	// Seeds find these bugs too rarely, even with a profile.
 	{name: "suffix stays", test: "storage.TestTruncateSuffixInSegmentOfAnySize", violation: `actual *: uint64\(0x6\)`},
 	{name: "stale partition index", test: "storage.TestPartitions", violation: "locate offset .* corrupt"},
+	{name: "cut bytes not saved", test: "storage.TestCutBytesAreSavedFirst", violation: "the cut entry is in no file"},
 	{name: "recovery not synced", test: "storage.TestFailedSyncIsFinal", violation: "is not in the log"},
 	{name: "loss not noticed", test: "replication/core.TestHeartbeatRevealsLostEntries", violation: "instead of joining again"},
 	{name: "bootstrap despite the bucket", test: "replication/core.TestBootstrapNeedsPermissionOfEachNode", violation: "a new cluster has started"},

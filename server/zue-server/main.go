@@ -96,7 +96,7 @@ and ZUE_PEERS, it needs no arguments. docs/reference/configuration.md describes 
 	cmd.SetFlagErrorFunc(flagError)
 	c.flags(cmd.Flags())
 	cmd.AddCommand(checkBucketCommand(), devCommand(stderr), healthCommand(), recoverCommand(), restoreCommand(), salvageCommand(), verifyCommand(), program.DocsCommand())
-	cmd.AddCommand(rejoinCommand(), staySeparateCommand())
+	cmd.AddCommand(dismissCutCommand(), rejoinCommand(), staySeparateCommand())
 	cmd.CompletionOptions.HiddenDefaultCmd = true
 	return cmd
 }

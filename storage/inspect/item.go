@@ -48,7 +48,7 @@ type SegmentItem struct {
 	// Void: the state file says that this segment does not belong to the log, or no longer does, or a cleaned segment has
 	// replaced it. The log will remove it when it is opened next. A walk does not visit its entries.
 	Void bool
-	// Beyond: the log ends before this segment, which was never durable. The log will remove it when it is opened next.
+	// Beyond: the log ends before this segment, which is not known to have been durable. The log will move it to a cut file when it is opened next.
 	// A walk does not visit its entries.
 	Beyond bool
 	Err    error // why its header is invalid; a *DamageItem follows

@@ -10,8 +10,8 @@ import (
 // Report summarises the items of a walk. The zero Report is empty.
 type Report struct {
 	storage.Report
-	// Torn is the number of bytes after the last entries that were never durable. Beyond is the number of segments that
-	// do not belong to the log, because they were never durable or because the log starts after them.
+	// Torn is the number of bytes after the last entries that recovery will cut off. Beyond is the number of segments that
+	// do not belong to the log, because the log ends before them or starts after them.
 	Torn   int64
 	Beyond int
 	// Indexes counts the index files by their health.

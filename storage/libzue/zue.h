@@ -447,7 +447,7 @@ typedef struct zue_metrics {
     zue_u64 corruptions;      /* number of times that a read or zue_verify found a damaged place */
     zue_u64 failed;           /* 1 if the log must be closed and opened again, else 0 */
     zue_u64 recovery_scanned; /* bytes that zue_open had to check; 0 after a clean close */
-    zue_u64 recovery_torn;    /* bytes that zue_open cut off; they were never durable */
+    zue_u64 recovery_torn;    /* bytes that zue_open cut off and saved in cut-*.saved; they may have been acknowledged */
 } zue_metrics;
 
 /*

@@ -100,6 +100,7 @@ var faults = []fault{
 	{name: "the leader changes", nodes: 3, cause: changeLeaders, alerts: []string{"ZueLeaderChanges"}, shown: "zue_leader_changes", least: 7},
 	{name: "many connections", tune: fewConnections, cause: connect, alerts: []string{"ZueConnections"}, shown: `zue_connections\{`, least: 19},
 	{name: "a certificate expires", tune: shortCertificate, alerts: []string{"ZueCertificateExpires"}, shown: "zue_certificate", least: 1},
+	{name: "the log was cut", tune: leaveCutFile, alerts: []string{"ZueLogCut"}, shown: "zue_log_cut_files", least: 1},
 	{name: "logins fail", cause: guessPasswords, alerts: []string{"ZueFailedLogins"}, shown: "zue_failed_logins", least: 25, minutes: 10},
 	{name: "a transaction stays open", cause: leaveOpen, alerts: []string{"ZueLongTransaction"}, shown: "zue_oldest_transaction", least: 0.001},
 	{name: "aborts pile up", nodes: 3, cause: abortMany, alerts: []string{"ZueAbortedTransactions"}, shown: `zue_aborted_ranges\{`, least: 100_001},
@@ -461,6 +462,10 @@ func shortCertificate(t *testing.T, o *server.MemberOptions) {
 	dir := t.TempDir()
 	o.TLS = server.TLSOptions{CertFile: filepath.Join(dir, "cert"), KeyFile: filepath.Join(dir, "key"), Optional: true}
 	require.NoError(t, cmp.Or(os.WriteFile(o.TLS.CertFile, pair.Cert, 0o600), os.WriteFile(o.TLS.KeyFile, pair.Key, 0o600)))
+}
+
+func leaveCutFile(t *testing.T, o *server.MemberOptions) {
+	require.NoError(t, os.WriteFile(filepath.Join(o.Dir, "cut-0-0123456789abcdef.saved"), nil, 0o600))
 }
 
 func guessPasswords(s *scene) func() {

@@ -104,7 +104,11 @@ groups:
       - alert: ZueCertificateExpires
         expr: (zue_certificate_expiry_timestamp_seconds > 0) - time() < 7 * 24 * 3600
         labels: {severity: warning}
-        annotations: {summary: "the certificate of {{ $labels.instance }} expires within a week"}
+        annotations: {summary: "the certificate of {{ $labels.instance }}, or of one of its CAs, expires within a week"}
+      - alert: ZueLogCut
+        expr: zue_log_cut_files > 0
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} has cut off the end of its log after a crash; the records may have been acknowledged"}
       - alert: ZueFailedLogins
         expr: increase(zue_failed_logins_total[10m]) > 20
         labels: {severity: warning}

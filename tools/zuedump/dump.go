@@ -148,7 +148,7 @@ func (d *dumper) segment(s *inspect.SegmentItem) {
 	case s.Void:
 		kind = "void: it does not belong to the log, which will remove it when it is opened next"
 	case s.Beyond:
-		kind = "after the end of the log, and never durable; the log will remove it when it is opened next"
+		kind = "after the end of the log, and not known to have been durable; the log will move it to a cut file when it is opened next"
 	case s.Err != nil:
 		kind = s.Err.Error()
 	case s.Cleaned:

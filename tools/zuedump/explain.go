@@ -148,9 +148,9 @@ func (d *dumper) space(s *inspect.SpaceItem) {
 
 func (d *dumper) explainSpace(s *inspect.SpaceItem) explanation {
 	e := explanation{
-		fmt.Sprintf("No damage: nothing proves that entry %d was ever durable (%s). It was being written when the process or the machine stopped, or it is being written now.",
+		fmt.Sprintf("Probably no damage: nothing proves that entry %d was ever durable (%s). Most likely it was being written when the process or the machine stopped, or it is being written now.",
 			s.Next.Index+1, s.Mark),
-		"Nothing: the log will overwrite these bytes after it is opened next. With sync \"always\", they contain no acknowledged append, unless the process was killed less than a second after the acknowledgement and the disk damaged the entry later.",
+		"Nothing: the log will move these bytes to a cut file when it is opened next. With sync \"always\", they contain no acknowledged append, unless the process was killed less than a second after the acknowledgement and the disk damaged the entry later.",
 	}
 	if d.alone {
 		e.advice += " Run zuedump on the whole directory to be sure, because the state file or another segment may prove that the entry was durable."

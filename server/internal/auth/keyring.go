@@ -13,7 +13,6 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/net/wire"
@@ -141,9 +140,7 @@ func (k *Keyring) Describe(st *wire.Status) {
 			st.Security.TLS = "optional"
 			st.Warnings = append(st.Warnings, "this server also accepts connections without TLS: remove --tls=optional when all nodes and clients use TLS")
 		}
-		if time.Until(leaf.NotAfter) < min(14*24*time.Hour, leaf.NotAfter.Sub(leaf.NotBefore)/4) {
-			st.Warnings = append(st.Warnings, fmt.Sprintf("the certificate is valid only until %s: replace %s", leaf.NotAfter.UTC().Format(time.RFC3339), k.files.CertFile))
-		}
+		c.describeExpiry(st)
 	}
 	if s := k.secrets.Load(); s.strong {
 		for _, secret := range s.all {

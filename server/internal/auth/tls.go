@@ -37,6 +37,7 @@ type certificates struct {
 	own         tls.Certificate
 	authorities *x509.CertPool
 	accepting   *tls.Config
+	watched     []watchedCertificate
 }
 
 func (k *Keyring) loadCertificates() (err error) {
@@ -79,6 +80,11 @@ func (k *Keyring) loadCertificates() (err error) {
 			return c.betweenNodes(""), nil
 		}
 		return nil, nil
+	}
+	c.watch(o.CertFile, c.files[0])
+	c.watch(o.CAFile, c.files[2])
+	if o.ClientCAFile != o.CAFile {
+		c.watch(o.ClientCAFile, c.files[3])
 	}
 	k.tls.Store(c)
 	return nil

@@ -115,7 +115,8 @@ func (s *state) collectPlain(out chan<- prometheus.Metric) {
 	}
 	total("zue_failed_logins_total", "Logins with a wrong name, password or token.", float64(s.Security.FailedLogins))
 	gauge("zue_guest_connections", "Connections before their TLS handshake or login.", float64(s.Security.Guests))
-	gauge("zue_certificate_expiry_timestamp_seconds", "Unix time at which the certificate expires; 0 without TLS.", float64(s.Security.CertificateExpires))
+	gauge("zue_certificate_expiry_timestamp_seconds", "Unix time at which the first certificate expires, of the node or of a CA; 0 without TLS.", float64(s.Security.FirstExpiry))
+	gauge("zue_log_cut_files", "Files with bytes that were cut from the log after a crash, and not dismissed yet.", float64(len(s.CutFiles)))
 	gauge("zue_log_first_offset", "Global offset of the oldest record.", float64(s.FirstOffset))
 	gauge("zue_log_committed_offset", "Global offset after the newest record that readers see.", float64(s.CommittedOffset))
 	gauge("zue_log_end_offset", "Global offset after the newest record.", float64(s.EndOffset))

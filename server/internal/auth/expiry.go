@@ -1,0 +1,66 @@
+package auth
+
+import (
+	"bytes"
+	"crypto/x509"
+	"encoding/pem"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/net/wire"
+)
+
+// expiryNotice is how long before the expiry of a certificate the status reports it.
+const expiryNotice = 14 * 24 * time.Hour
+
+// watchedCertificate is a certificate whose expiry makes connections fail: the server's own, an intermediate one, or that of a CA.
+type watchedCertificate struct {
+	*x509.Certificate
+	path string
+}
+
+// watch adds the certificates in the contents of a PEM file, except those of which the file also has a renewed version.
+func (c *certificates) watch(path, contents string) {
+	var all []*x509.Certificate
+	for block, rest := pem.Decode([]byte(contents)); block != nil; block, rest = pem.Decode(rest) {
+		if parsed, err := x509.ParseCertificate(block.Bytes); err == nil { // the file may also have a key
+			all = append(all, parsed)
+		}
+	}
+	for _, cert := range all {
+		renewed := slices.ContainsFunc(all, func(other *x509.Certificate) bool { return renews(other, cert) })
+		if !renewed || cert.Equal(c.own.Leaf) {
+			c.watched = append(c.watched, watchedCertificate{cert, path})
+		}
+	}
+}
+
+// renews reports whether next verifies all that old has signed, and for longer.
+func renews(next, old *x509.Certificate) bool {
+	sameKey := bytes.Equal(next.RawSubjectPublicKeyInfo, old.RawSubjectPublicKeyInfo)
+	return sameKey && bytes.Equal(next.RawSubject, old.RawSubject) && next.NotAfter.After(old.NotAfter)
+}
+
+// describeExpiry adds the certificates that expire soon to a status.
+func (c *certificates) describeExpiry(st *wire.Status) {
+	st.Security.FirstExpiry = c.own.Leaf.NotAfter.Unix()
+	for _, cert := range c.watched {
+		st.Security.FirstExpiry = min(st.Security.FirstExpiry, cert.NotAfter.Unix())
+		left := time.Until(cert.NotAfter)
+		if left >= expiryNotice {
+			continue
+		}
+		until := cert.NotAfter.UTC().Format(time.RFC3339)
+		text := fmt.Sprintf("the certificate is valid only until %s: replace %s", until, cert.path)
+		if !cert.Equal(c.own.Leaf) {
+			text = fmt.Sprintf("the certificate of the CA %q is valid only until %s: replace it in %s, or remove it if it is unused",
+				cert.Subject.CommonName, until, cert.path)
+		}
+		st.Security.Expiring = append(st.Security.Expiring, text)
+		// Tools renew short-lived certificates after two thirds of their lifetime, so the expiry is urgent only after that.
+		if left < cert.NotAfter.Sub(cert.NotBefore)/4 {
+			st.Warnings = append(st.Warnings, text)
+		}
+	}
+}

@@ -1,0 +1,139 @@
+package storage
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"regexp"
+	"slices"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/zue-log/zue/storage/internal/layout"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// Recovery cannot tell a write that a crash has interrupted from an acknowledged write that the disk has damaged since. So before
+// it cuts bytes from the end of the log, it copies them to a cut file, which only an operator deletes.
+
+// cutNameFormat has the global offset of the first record that was cut, and a hash of the bytes. Because of the hash, a recovery
+// that is repeated adds no second file, and a later cut at the same offset does not overwrite the first one.
+const cutNameFormat = "cut-%d-%016x.saved"
+
+var cutName = regexp.MustCompile(`^cut-\d+-[0-9a-f]{16}\.saved$`)
+
+// IsCutFile reports whether a file name, without its directory, is that of a cut file: see [Log.CutFiles].
+func IsCutFile(name string) bool { return cutName.MatchString(name) }
+
+// CutFiles returns the paths of the files in which this or an earlier [Open] has saved bytes that it cut from the end of the log.
+// These bytes may contain acknowledged records. The log never reads or deletes the files, and the caller may delete them at any time.
+func (l *Log) CutFiles() (paths []string) {
+	for _, name := range l.cutFiles {
+		f, err := l.fs.Open(l.path(name), false)
+		if err == nil {
+			_ = f.Close() // nothing was written
+		}
+		if !errors.Is(err, fs.ErrNotExist) {
+			paths = append(paths, l.path(name))
+		}
+	}
+	return paths
+}
+
+// saveCuts durably saves all that follows the last intact entry, which is in segment i: the next used bytes, and the later segments.
+func (r *recovering) saveCuts(i int, used int64) error {
+	if planted("cut bytes not saved") {
+		return nil
+	}
+	s := r.segments[i]
+	pos := s.end.Load()
+	// An interrupted sealing leaves a footer, which has no records.
+	onlyFooter := s.footerFollows(pos) && pos+used <= layout.FooterAt(pos)+layout.FooterSize
+	if used > 0 && !onlyFooter {
+		if err := r.saveCut(s, pos, r.at); err != nil {
+			return err
+		}
+	}
+	for _, first := range r.starts[i+1:] {
+		later, err := r.openSegment(first)
+		if err != nil {
+			return err
+		}
+		err = r.saveCut(later, layout.SegmentHeaderSize, later.before)
+		if err := errors.Join(err, later.release()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// saveCut copies the bytes of s from pos on to a cut file. before is the end of the entry that precedes them.
+func (r *recovering) saveCut(s *segment, pos int64, before Place) error {
+	data := s.b[pos:r.endOfData(s, pos)]
+	name := fmt.Sprintf(cutNameFormat, before.Offset, xxhash.Sum64(data))
+	header := s.ownHeader()
+	header.Before = before
+	if !slices.Contains(r.cutFiles, name) {
+		if err := r.createCutFile(name, header, data); err != nil {
+			return fmt.Errorf("%s, %d bytes from position %d: %w", s.path, len(data), pos, err)
+		}
+		r.cutFiles = append(r.cutFiles, name)
+	}
+	if err := r.fs.SyncDir(r.dir); err != nil {
+		return err
+	}
+	r.opts.Logger.Warn("cutting off the end of the log, which is incomplete or damaged; its records may have been acknowledged, "+
+		"so the bytes were saved", "saved_to", r.path(name), "bytes", len(data), "offset", before.Offset)
+	return nil
+}
+
+// endOfData returns the position, from pos on, at which the preallocated zeros of s begin. An entry can end with zeros of its own.
+func (r *recovering) endOfData(s *segment, pos int64) int64 {
+	lastEntryEnd := pos
+	nonZeroEnd := r.walk(s).Beyond(pos, func(at int64, _ uint64) {
+		h, _ := layout.ParseEntryHeader(s.b[at:], s.seed) // Beyond has verified the header
+		lastEntryEnd = max(lastEntryEnd, at+layout.EntrySize(h.BodyLen))
+	})
+	return min(max(lastEntryEnd, nonZeroEnd), int64(len(s.b)))
+}
+
+// createCutFile writes a cut file, which gets its name only when its contents are durable.
+func (r *recovering) createCutFile(name string, header layout.SegmentHeader, data []byte) error {
+	temp := r.tempName()
+	f, err := r.fs.Create(temp)
+	if err != nil {
+		return err
+	}
+	err = writeCut(f, header, data)
+	if err := errors.Join(err, f.Close()); err != nil {
+		return errors.Join(err, r.fs.Remove(temp))
+	}
+	return r.fs.Rename(temp, r.path(name))
+}
+
+// writeCut writes data in the format of a segment that is not sealed, so that the tools for segments can read it.
+func writeCut(f vfs.File, header layout.SegmentHeader, data []byte) error {
+	if err := f.Allocate(layout.FooterAt(layout.SegmentHeaderSize+int64(len(data))) + layout.FooterSize); err != nil {
+		return err
+	}
+	if _, err := f.WriteAt(header.Encode(), 0); err != nil {
+		return err
+	}
+	if _, err := f.WriteAt(data, layout.SegmentHeaderSize); err != nil {
+		return err
+	}
+	return f.Sync()
+}
+
+// noteReplicaSync writes the durable index of a replica to the state file, before the replica confirms the entries up to index.
+// The write is not synced, but it survives kill -9. Recovery then knows that damage to these entries is no torn write. If it cut
+// them off instead, the replica could vote for a leader that does not have them. Only the committer calls noteReplicaSync.
+func (l *Log) noteReplicaSync(index uint64) {
+	if !l.state.mu.TryLock() {
+		return // appends must not wait for a sync of the state file
+	}
+	defer l.state.mu.Unlock()
+	if l.state.now.User.Shared && l.state.mark < index {
+		_ = l.state.saveMark(index, false) // if it fails, recovery recognises less damage
+	}
+}
