@@ -150,13 +150,17 @@ func newRecord(offset uint64, key, value []byte) Record {
 // OffsetForTime returns the lowest offset whose record has a timestamp of t or later. If there is none, it returns the
 // end offset. Timestamps are in milliseconds; t is rounded up. All errors are [*OpError]s.
 func (p *Partition) OffsetForTime(ctx context.Context, t time.Time) (uint64, error) {
+	return p.offsetForTime(ctx, p.client.main, t)
+}
+
+func (p *Partition) offsetForTime(ctx context.Context, l *link, t time.Time) (uint64, error) {
 	ms := t.UnixMilli()
 	if time.UnixMilli(ms).Before(t) {
 		ms++
 	}
 	s := subject{op: OpOffsetForTime, partition: p}
 	r := newRequest(s, wire.OffsetForTimeRequest{Partition: p.number, Timestamp: ms}, wire.TypeOffsetForTimeResponse)
-	m, err := ask(ctx, p.client.main, r, wire.Parse[wire.OffsetForTimeResponse])
+	m, err := ask(ctx, l, r, wire.Parse[wire.OffsetForTimeResponse])
 	return m.Offset, err
 }
 

@@ -79,11 +79,11 @@ func (c *consumer) find(ctx context.Context, names []string) (*source, error) {
 		o.hasFrom = false // --from 0 is the first record of each
 	}
 	for i := range src.ranges {
-		if err := c.narrow(ctx, &src.ranges[i]); err != nil {
+		if err := c.narrow(&src.ranges[i]); err != nil {
 			return nil, err
 		}
 	}
-	return src, nil
+	return src, c.applySince(ctx, src.ranges)
 }
 
 // addTopic adds the selected partitions of a topic with all their records.
@@ -114,8 +114,8 @@ func (c *consumer) addTopic(ctx context.Context, src *source, name string) error
 	return nil
 }
 
-// narrow applies --from, --to and --since to a range. Timestamps need not ascend, so --until cannot shorten it.
-func (c *consumer) narrow(ctx context.Context, r *offsetRange) error {
+// narrow applies --from and --to to a range.
+func (c *consumer) narrow(r *offsetRange) error {
 	o := &c.options
 	if o.from > r.end {
 		return fmt.Errorf("--from %d: %s ends at offset %d", o.from, r, r.end)
@@ -124,18 +124,37 @@ func (c *consumer) narrow(ctx context.Context, r *offsetRange) error {
 	if o.hasFrom {
 		r.from = o.from
 	}
-	if o.since.IsZero() {
+	return nil
+}
+
+// searchesPerTimeout is the number of partitions whose searches by time share one --timeout.
+const searchesPerTimeout = 128
+
+// applySince applies --since to the ranges. Timestamps need not ascend, so --until cannot shorten them.
+func (c *consumer) applySince(ctx context.Context, ranges []offsetRange) error {
+	since := c.options.since
+	if since.IsZero() {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, c.app.timeout)
-	defer cancel()
-	search := c.client.Log().OffsetForTime
-	if r.partition != nil {
-		search = r.partition.OffsetForTime
+	if c.options.all {
+		offset, err := c.client.Log().OffsetForTime(c.app.limit(ctx), since)
+		ranges[0].from = max(ranges[0].from, offset)
+		return err
 	}
-	offset, err := search(ctx, o.since)
-	r.from = max(r.from, offset)
-	return err
+	for chunk := range slices.Chunk(ranges, searchesPerTimeout) {
+		var partitions []*client.Partition
+		for _, r := range chunk {
+			partitions = append(partitions, r.partition)
+		}
+		offsets, err := c.client.OffsetsForTime(c.app.limit(ctx), partitions, since)
+		if err != nil {
+			return err
+		}
+		for i, offset := range offsets {
+			chunk[i].from = max(chunk[i].from, offset)
+		}
+	}
+	return nil
 }
 
 func (r *offsetRange) String() string {

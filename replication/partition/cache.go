@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -17,18 +18,13 @@ import (
 )
 
 const (
-	// patience is how long a reader waits for a download. While none ends in that time, readers wait only for shortPatience, so that a
-	// request for many partitions ends soon. They are patient again after stallMemory without a read.
-	patience      = 2 * time.Second
-	shortPatience = 20 * time.Millisecond
-	stallMemory   = 5 * time.Second
 	// errorPause delays the error of a download, because clients repeat their request at once.
 	errorPause = 200 * time.Millisecond
 	// errorMemory is how long the status has the error of the last download.
 	errorMemory = 5 * time.Minute
 
 	// maxRequests bounds the requests in flight. Reading ahead uses at most maxRequestsAhead of them.
-	maxRequests      = 32
+	maxRequests      = 64
 	maxRequestsAhead = 24
 	// A stream reads at least minAhead bytes ahead, in about requestsAhead requests. It ends after streamMemory without a read.
 	minAhead      = 1 << 20
@@ -36,14 +32,12 @@ const (
 	streamMemory  = 10 * time.Second
 
 	// Approximate memory, in bytes, for a part, and for each of its blocks or batches.
-	partMemory = 256
+	partMemory = 512
 	rowMemory  = 64
 )
 
 // ErrBucket is wrapped by the error of a read of tiered records. A later read may succeed.
 var ErrBucket = errors.New("cannot read the records in the bucket")
-
-var errSlow = errors.New("it answers too slowly, or not at all: retry")
 
 // CacheOptions configure a [Cache]. Bucket, Bytes and Logger are required.
 type CacheOptions struct {
@@ -62,17 +56,19 @@ type Cache struct {
 	cancel    context.CancelFunc
 	downloads sync.WaitGroup
 
-	mu       sync.Mutex
-	parts    map[partKey]*part
-	order    list.List // of the loaded parts; the first one was used last
-	used     int       // memory of all parts
-	loading  int       // memory of the parts that are not loaded
-	requests int
-	freed    chan struct{}      // closed when a request ends
-	streams  map[partKey]stream // by the block that they read next
-	stalled  time.Time          // when a reader last gave up, or the bucket failed; zero if a download has succeeded since
-	failed   time.Time          // when status.Err was set
-	status   CacheStatus
+	mu          sync.Mutex
+	parts       map[partKey]*part
+	order       list.List // of the loaded parts; the first one was used last
+	used        int       // memory of all parts
+	loading     int       // memory of the parts that are not loaded
+	requests    int
+	freed       chan struct{}      // closed when a request ends
+	streams     map[partKey]stream // by the block that they read next
+	silentSince time.Time          // since when requests have been in flight without a success
+	objects     map[repository.TieredID]*cachedObject
+	bookmarks   list.List // the first one was used last
+	failed      time.Time // when status.Err was set
+	status      CacheStatus
 }
 
 // CacheStatus describes the downloads since the start.
@@ -83,25 +79,29 @@ type CacheStatus struct {
 	Err error
 }
 
-// partKey identifies a block of an object, or its index.
+// partKey identifies a block of an object, its index, or a window.
 type partKey struct {
 	object repository.TieredID
 	block  int
+	wanted int // see window.wanted
 }
 
-// indexBlock stands for the index in a partKey.
-const indexBlock = -1
+// indexBlock and windowBlock stand for the index and for a window, in place of the number of a block.
+const (
+	indexBlock  = -1
+	windowBlock = -2
+)
 
-// part is a block or an index. The fields after done do not change once it is closed.
+// part is a block, an index or a window. The fields after done do not change once it is closed.
 type part struct {
 	key    partKey
 	memory int
 	at     *list.Element // in Cache.order; nil until it is loaded
 
-	done    chan struct{}
-	index   []repository.Block
-	batches []repository.TieredBatch
-	err     error
+	done  chan struct{}
+	index []repository.Block
+	repository.Extent
+	err error
 }
 
 // stream is a reader that goes from block to block.
@@ -110,19 +110,24 @@ type stream struct {
 	last  time.Time
 }
 
-// request asks for the blocks of an object from position first on. Without blocks, first is indexBlock.
+// request asks for the blocks of an object from position first on. Without blocks, first is indexBlock or windowBlock.
 type request struct {
 	object *catalog.Object
 	first  int
 	blocks []repository.Block
+	window window
 }
 
-func (r *request) key() partKey { return partKey{r.object.TieredID, r.first} }
+func (r *request) key() partKey { return partKey{r.object.TieredID, r.first, r.window.wanted} }
 
 // memory returns the memory of each part.
 func (r *request) memory() (each []int, all int) {
 	if r.first == indexBlock {
 		all = partMemory + int(r.object.Blocks)*rowMemory
+		return []int{all}, all
+	}
+	if r.first == windowBlock {
+		all = partMemory + (r.window.before+r.window.after)*3/2 // the rows of the shortest batches take half as much as their bytes
 		return []int{all}, all
 	}
 	for _, k := range r.blocks {
@@ -135,6 +140,7 @@ func (r *request) memory() (each []int, all int) {
 // NewCache returns an empty cache. The caller must close it.
 func NewCache(o CacheOptions) *Cache {
 	c := &Cache{o: o, parts: map[partKey]*part{}, freed: make(chan struct{}), streams: map[partKey]stream{}}
+	c.objects = map[repository.TieredID]*cachedObject{}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	return c
 }
@@ -157,36 +163,14 @@ func (c *Cache) Status() CacheStatus {
 	return c.status
 }
 
-// get returns an index, or one block. Unless it may wait, it only begins the download, and returns storage.ErrBeyondLimit.
-func (c *Cache) get(r request, wait bool) (*part, error) {
-	if c == nil {
-		return nil, fmt.Errorf("%w: this node has none: start it with --bucket", ErrBucket)
+// peek returns a part if it is loaded, and otherwise nil.
+func (c *Cache) peek(key partKey) *part {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if p := c.touch(key); p != nil && p.at != nil {
+		return p
 	}
-	var timeout <-chan time.Time
-	for {
-		p, ready, err := c.find(r)
-		if err != nil {
-			return nil, err
-		}
-		select {
-		case <-ready:
-		default:
-			if !wait {
-				return nil, storage.ErrBeyondLimit
-			}
-			if timeout == nil {
-				timeout = time.After(c.patience())
-			}
-			select {
-			case <-ready:
-			case <-timeout:
-				return nil, c.giveUp()
-			}
-		}
-		if p != nil {
-			return p, p.err
-		}
-	}
+	return nil
 }
 
 // find returns a part, and begins its download if necessary. The part is nil if there is no room for that before ready is closed.
@@ -206,26 +190,6 @@ func (c *Cache) find(r request) (p *part, ready <-chan struct{}, err error) {
 	return p, p.done, nil
 }
 
-func (c *Cache) patience() time.Duration {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if time.Since(c.stalled) < stallMemory {
-		return shortPatience
-	}
-	return patience
-}
-
-// giveUp returns the error for a reader that has waited in vain.
-func (c *Cache) giveUp() error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.stalled = time.Now()
-	if c.status.Err != nil && !ofOneObject(c.status.Err) {
-		return c.status.Err
-	}
-	return fmt.Errorf("%w: %w", ErrBucket, errSlow)
-}
-
 // ofOneObject reports whether the error of a download says nothing about other objects.
 func ofOneObject(err error) bool {
 	return errors.Is(err, repository.ErrMissing) || errors.Is(err, repository.ErrChanged)
@@ -240,17 +204,31 @@ func (c *Cache) touch(key partKey) *part {
 	return p
 }
 
-// begin makes room for the parts of a request, starts it, and returns its first part. The caller holds c.mu.
-func (c *Cache) begin(r request) *part {
-	each, all := r.memory()
-	for c.used+all > c.o.Bytes && c.order.Len() > 0 {
+// makeRoom evicts parts until this many further bytes fit. The caller holds c.mu.
+func (c *Cache) makeRoom(bytes int) {
+	for c.used+c.bookmarks.Len()*bookmarkMemory+bytes > c.o.Bytes && c.order.Len() > 0 {
 		old := c.order.Remove(c.order.Back()).(*part)
 		delete(c.parts, old.key)
 		c.used -= old.memory
+		if old.key.block != indexBlock {
+			o := c.objects[old.key.object]
+			o.parts = slices.DeleteFunc(o.parts, func(p *part) bool { return p == old })
+			o.bytes -= old.Bytes()
+			c.dropIfEmpty(o)
+		}
+	}
+}
+
+// begin makes room for the parts of a request, starts it, and returns its first part. The caller holds c.mu.
+func (c *Cache) begin(r request) *part {
+	each, all := r.memory()
+	c.makeRoom(all)
+	if c.requests == 0 {
+		c.silentSince = time.Now()
 	}
 	parts := make([]*part, len(each))
 	for i, memory := range each {
-		parts[i] = &part{key: partKey{r.object.TieredID, r.first + i}, memory: memory, done: make(chan struct{})}
+		parts[i] = &part{key: partKey{r.object.TieredID, r.first + i, r.window.wanted}, memory: memory, done: make(chan struct{})}
 		c.parts[parts[i].key] = parts[i]
 	}
 	c.used, c.loading, c.requests = c.used+all, c.loading+all, c.requests+1
@@ -267,15 +245,21 @@ func (c *Cache) begin(r request) *part {
 // download loads the parts of a request.
 func (c *Cache) download(r request, parts []*part) {
 	var err error
-	if r.first == indexBlock {
+	switch r.first {
+	case indexBlock:
 		if parts[0].index, err = r.object.ReadIndex(c.ctx, c.o.Bucket); err == nil {
-			c.loaded(parts[0], r.object.IndexBytes())
+			c.loaded(parts[0], int(r.object.IndexBytes()))
 			parts = nil
 		}
-	} else {
-		err = r.object.ReadBlocks(c.ctx, c.o.Bucket, r.blocks, func(batches []repository.TieredBatch) {
-			parts[0].batches = batches
-			c.loaded(parts[0], int64(r.blocks[parts[0].key.block-r.first].Bytes))
+	case windowBlock:
+		if parts[0].Extent, err = r.object.ReadAround(c.ctx, c.o.Bucket, r.window.frame, r.window.before, r.window.after); err == nil {
+			c.loaded(parts[0], parts[0].Bytes())
+			parts = nil
+		}
+	default:
+		err = r.object.ReadBlocks(c.ctx, c.o.Bucket, r.blocks, func(e repository.Extent) {
+			parts[0].Extent = e
+			c.loaded(parts[0], e.Bytes())
 			parts = parts[1:]
 		})
 	}
@@ -292,11 +276,18 @@ func (c *Cache) download(r request, parts []*part) {
 }
 
 // loaded hands a part to its readers, after a download of this many bytes.
-func (c *Cache) loaded(p *part, bytes int64) {
+func (c *Cache) loaded(p *part, bytes int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	p.at, c.stalled = c.order.PushFront(p), time.Time{}
-	c.loading, c.status.Bytes = c.loading-p.memory, c.status.Bytes+bytes
+	p.at = c.order.PushFront(p)
+	c.silentSince = time.Now()
+	c.status.Err = nil
+	if p.key.block != indexBlock {
+		o := c.object(p.key.object)
+		o.parts = append(o.parts, p)
+		o.bytes += bytes
+	}
+	c.loading, c.status.Bytes = c.loading-p.memory, c.status.Bytes+int64(bytes)
 	close(p.done)
 }
 
@@ -314,24 +305,23 @@ func (c *Cache) end(failed []*part, err error) {
 			c.o.Logger.Warn("cannot read tiered records", "bucket", c.o.Bucket.String(), "err", err)
 		}
 		c.status.Failures, c.failed = c.status.Failures+1, time.Now()
-		if !ofOneObject(err) {
-			c.stalled = c.failed
-		}
 	}
 	close(c.freed)
 	c.requests, c.freed, c.status.Err = c.requests-1, make(chan struct{}), err
 }
 
-// readAhead is called when a reader has reached the end of block k, in the first of objects.
-func (c *Cache) readAhead(objects catalog.Objects, index []repository.Block, k int) {
+// readAhead is called when a reader has reached the end of block k, in the first of objects. The reader alternates between
+// this many partitions, which share the memory for reading ahead.
+func (c *Cache) readAhead(objects catalog.Objects, k, partitions int) {
+	head := c.peek(partKey{object: objects[0].TieredID, block: indexBlock})
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.o.Serial || c.ctx.Err() != nil {
+	if head == nil || c.o.Serial || c.ctx.Err() != nil {
 		return
 	}
-	left := c.advance(objects, index, k)
+	left := min(c.advance(objects, head.index, k), c.o.Bytes/2/partitions)
 	requestBytes := left / requestsAhead
-	left = c.loadBlocks(&objects[0], index, k+1, left, requestBytes)
+	left = c.loadBlocks(&objects[0], head.index, k+1, left, requestBytes)
 	for i := 1; i < len(objects) && left > 0; i++ {
 		r := request{object: &objects[i], first: indexBlock}
 		p := c.touch(r.key())
@@ -347,14 +337,14 @@ func (c *Cache) readAhead(objects catalog.Objects, index []repository.Block, k i
 
 // advance moves a stream past a block, and returns how many bytes it may read ahead. The caller holds c.mu.
 func (c *Cache) advance(objects catalog.Objects, index []repository.Block, k int) int {
-	now, key := time.Now(), partKey{objects[0].TieredID, k}
+	now, key := time.Now(), partKey{object: objects[0].TieredID, block: k}
 	bytes := c.streams[key].bytes + index[k].Bytes
 	maps.DeleteFunc(c.streams, func(at partKey, s stream) bool { return at == key || now.Sub(s.last) > streamMemory })
 	switch {
 	case k+1 < len(index):
 		key.block++
 	case len(objects) > 1:
-		key = partKey{objects[1].TieredID, 0}
+		key = partKey{object: objects[1].TieredID}
 	default:
 		return 0
 	}
@@ -370,14 +360,14 @@ func (c *Cache) loadBlocks(o *catalog.Object, index []repository.Block, k, left,
 		if left -= index[k].Bytes + index[k].Batches*rowMemory; left < 0 {
 			return 0 // the blocks from first on wait until they fill a request
 		}
-		end, present := k, c.touch(partKey{o.TieredID, k}) != nil
+		end, present := k, c.touch(partKey{object: o.TieredID, block: k}) != nil
 		if !present {
 			end, bytes = k+1, bytes+index[k].Bytes
 		}
 		if !present && bytes < requestBytes && end < len(index) {
 			continue
 		}
-		if first < end && !c.beginAhead(request{o, first, index[first:end]}) {
+		if first < end && !c.beginAhead(request{object: o, first: first, blocks: index[first:end]}) {
 			return 0
 		}
 		first, bytes = k+1, 0

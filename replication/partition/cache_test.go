@@ -72,7 +72,7 @@ func newCached(t testing.TB, partitions, cacheBytes int) *cached {
 		for first := uint64(0); first < partitionRecords; first += objectRecords {
 			s := repository.TieredSource{TieredID: repository.TieredID{Partition: uint32(p), First: first}, BlockBytes: 16 << 10}
 			s.Batches = func(yield func(*repository.TieredBatch, error) bool) {
-				for n := first; n < first+objectRecords && yield(&repository.TieredBatch{Framed: batch.Framed{Offset: n, Body: body}}, nil); n++ {
+				for n := first; n < first+objectRecords && yield(&repository.TieredBatch{Framed: batch.Framed{Offset: n, Checksum: batch.Checksum(body), Body: body}}, nil); n++ {
 				}
 			}
 			o, err := repository.WriteTiered(t.Context(), c.bucket, s, repository.Transfer{})

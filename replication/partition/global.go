@@ -1,10 +1,10 @@
 package partition
 
 import (
-	"cmp"
 	"math"
+	"sort"
 
-	"github.com/zue-log/zue/storage/repository"
+	"github.com/zue-log/zue/replication/catalog"
 )
 
 // GlobalOffset returns the global offset that an offset of a partition has. It is the same on all nodes, and never changes. If no
@@ -13,17 +13,34 @@ import (
 func (r Reader) GlobalOffset(partition uint32, offset uint64) (global uint64, stored bool, err error) {
 	for {
 		objects, err := r.objectsFrom(partition, offset)
-		if len(objects) > 0 || err != nil {
-			h, failed := r.search(objects, offset, func(repository.Reach) bool { return true })
-			if err = cmp.Or(err, failed); err != nil {
-				return 0, false, err
-			}
-			return h.Global + max(offset, h.Offset) - h.Offset, h.Offset <= offset, nil
+		if err != nil {
+			return 0, false, err
+		}
+		if len(objects) > 0 {
+			return r.tieredGlobalOffset(&objects[0], offset)
 		}
 		if global, stored, err = r.localGlobalOffset(partition, offset); r.isLocal(partition, offset) {
 			return global, stored, err
 		}
 	}
+}
+
+// tieredGlobalOffset implements GlobalOffset for the first object that ends after the offset.
+func (r Reader) tieredGlobalOffset(o *catalog.Object, offset uint64) (global uint64, stored bool, err error) {
+	// A backward read asks for the last offset of a batch long before it needs that batch.
+	if r.backward && offset == o.End-1 {
+		return o.GlobalEnd - 1, true, nil
+	}
+	if r.backward {
+		if next, found := r.Cache.bookmarkAfter(o, offset); found {
+			return next.PreviousGlobalEnd - 1, true, nil
+		}
+	}
+	f, err := r.frameOf(o, target{offset: offset})
+	if err != nil {
+		return 0, false, err
+	}
+	return f.Global + max(offset, f.Offset) - f.Offset, f.Offset <= offset, nil
 }
 
 func (r Reader) localGlobalOffset(partition uint32, offset uint64) (global uint64, stored bool, err error) {
@@ -46,14 +63,19 @@ func (r Reader) localGlobalOffset(partition uint32, offset uint64) (global uint6
 func (r Reader) OffsetAt(partition uint32, global, start, end uint64) (uint64, error) {
 	global = min(global, r.Log.EndOffset())
 	objects, err := r.objectsFrom(partition, start)
-	h, failed := r.search(objects, start, func(r repository.Reach) bool { return r.GlobalEnd > global })
-	switch err = cmp.Or(err, failed); {
-	case err != nil:
+	if err != nil {
 		return 0, err
-	case h.TieredBatch != nil && h.Global < global:
-		return min(max(h.Offset+global-h.Global, start), end), nil
-	case h.TieredBatch != nil:
-		return min(max(h.after, start), end), nil
+	}
+	if i := sort.Search(len(objects), func(i int) bool { return objects[i].GlobalEnd > global }); i < len(objects) {
+		f, err := r.frameOf(&objects[i], target{start, global})
+		if err != nil {
+			return 0, err
+		}
+		offset := max(f.PreviousEnd, objects[:i].End())
+		if f.Global < global {
+			offset = f.Offset + global - f.Global
+		}
+		return min(max(offset, start), end), nil
 	}
 	low, high := min(max(start, objects.End()), end), end
 	for step := uint64(1); low < high; step = min(2*step, end) {

@@ -3,6 +3,7 @@ package partition
 import (
 	"math"
 	"slices"
+	"time"
 
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
@@ -38,23 +39,25 @@ func (r Reader) mergeCopies(ranges []storage.PartitionRange, bytes int) (runs []
 	offsets, globals := make([]uint64, len(ranges)), make([]uint64, len(ranges)) // of the next batch of each range
 	for i, p := range ranges {
 		ranges[i].Failed, offsets[i] = false, p.Offset
-		if objects, _ := r.objectsFrom(p.Partition, p.Offset); len(objects) > 0 { // all downloads should run at the same time
-			_, _ = r.tieredBatches(nil, objects, p.Offset, p.End, storage.Limit{Strict: true})
+		if !r.isLocal(p.Partition, p.Offset) {
+			r.interleaved++
 		}
 	}
-	for i, p := range ranges {
-		if globals[i], _, err = r.GlobalOffset(p.Partition, p.Offset); err != nil {
-			ranges[i].Failed = true
-			return nil, err
-		}
+	last := 0
+	err = r.Each(len(ranges), func(r Reader, i int) (err error) {
+		last = i
+		globals[i], _, err = r.GlobalOffset(ranges[i].Partition, ranges[i].Offset)
+		return err
+	})
+	if err != nil {
+		ranges[last].Failed = true
+		return nil, err
 	}
+	began := time.Now()
 	for len(runs) < maxRuns {
 		i := slices.Index(globals, slices.Min(globals))
 		p := &ranges[i]
 		run, err := r.copyNext(p.Partition, offsets[i], p.End)
-		if err == nil && run.Next > offsets[i] {
-			globals[i], _, err = r.GlobalOffset(p.Partition, run.Next)
-		}
 		if p.Failed = err != nil && len(runs) == 0; p.Failed { // otherwise the next call gets the error
 			return nil, err
 		}
@@ -66,6 +69,12 @@ func (r Reader) mergeCopies(ranges []storage.PartitionRange, bytes int) (runs []
 		}
 		run.Range, offsets[i] = i, run.Next
 		runs = append(runs, run)
+		// A slow bucket must not hold back the batches that are there.
+		r.hurried = true
+		r.impatient = time.Since(began) > briefPatience
+		if globals[i], _, err = r.GlobalOffset(p.Partition, run.Next); err != nil {
+			break // the next call gets the error
+		}
 	}
 	return runs, nil
 }

@@ -33,7 +33,12 @@ type Reader struct {
 	Cache   *Cache // nil without a bucket
 
 	isolation Isolation
-	impatient bool
+
+	// These fields say how the reader downloads tiered records, and waits for them.
+	waiter                       Waiter  // may be nil
+	lookup                       *lookup // set during Each
+	interleaved                  int     // the number of partitions of an ordered read; otherwise 0
+	impatient, hurried, backward bool
 }
 
 // Reserve is called before a batch is decompressed, or [Reader.Record] keeps a tiered one, with the bytes that this takes. The memory for
@@ -346,7 +351,7 @@ func (s *timeSearch) nextRange(from uint64, ms int64) (first, until uint64, err 
 	if err = cmp.Or(err, failed); err != nil {
 		return from, 0, err
 	}
-	if h.TieredBatch == nil {
+	if h == nil {
 		return min(objects.End(), s.end), min(objects.End(), s.end), nil
 	}
 	first = min(max(h.Offset, from), s.end)

@@ -46,7 +46,7 @@ func (r Reader) EndOfTerm(partition uint32, term uint64) (offset uint64, err err
 	if err = cmp.Or(err, failed); err != nil {
 		return 0, err
 	}
-	if h.TieredBatch != nil {
+	if h != nil {
 		return max(h.Offset, u.Start), nil
 	}
 	// No batch before low is from a later term. The first batch from high on is, and it begins at offset.

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"iter"
-	"sort"
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
@@ -27,29 +26,18 @@ func (r Reader) isLocal(partition uint32, offset uint64) bool {
 	return len(objects) == 0 && err == nil
 }
 
-// Impatient returns a reader whose [Reader.Batches] never waits for a download, as with a strict limit.
-func (r Reader) Impatient() Reader {
-	r.impatient = true
-	return r
-}
-
 // tieredBatches implements [Reader.Batches] for objects that end after offset.
 func (r Reader) tieredBatches(dst []storage.PartitionBatch, objects catalog.Objects, offset, end uint64, limit storage.Limit) ([]storage.PartitionBatch, error) {
 	if offset >= end {
 		return dst, nil
 	}
-	o, wait := &objects[0], !limit.Strict && !r.impatient
-	head, err := r.Cache.get(request{object: o, first: indexBlock}, wait)
+	r.impatient = r.impatient || limit.Strict
+	p, err := r.partWith(&objects[0], offset, limit)
 	if err != nil {
 		return dst, err
 	}
-	k := sort.Search(len(head.index), func(k int) bool { return head.index[k].End > offset })
-	block, err := r.Cache.get(request{o, k, head.index[k : k+1]}, wait)
-	if err != nil {
-		return dst, err
-	}
-	all := block.batches
-	from := sort.Search(len(all), func(i int) bool { return all[i].Reach().End > offset })
+	all, from := p.Batches, p.search(target{offset: offset})
+	r.Cache.remember(p, from)
 	to := from
 	for room := limit.Bytes; to < len(all) && all[to].Offset < end; to++ {
 		if room -= batch.FrameSize + len(all[to].Body); room < 0 && to == from && limit.Strict {
@@ -64,56 +52,44 @@ func (r Reader) tieredBatches(dst []storage.PartitionBatch, objects catalog.Obje
 		}
 		dst = append(dst, b.Framed)
 	}
-	if to == len(all) && limit.Bytes > 0 {
-		r.Cache.readAhead(objects, head.index, k)
+	if !r.backward {
+		r.Cache.remember(p, to)
+	}
+	finishedBlock := to == len(all) && p.key.block != windowBlock
+	if finishedBlock && limit.Bytes > 0 && all[to-1].Reach().End < end {
+		r.Cache.readAhead(objects, p.key.block, max(r.interleaved, 1))
 	}
 	return dst, nil
 }
 
-// hit is the result of a search in objects.
-type hit struct {
-	*repository.TieredBatch        // nil: no batch matches
-	after                   uint64 // the end of the batch before it; 0 if that is not in the objects
-}
-
-// search returns the first batch of objects that ends after offset from, and matches. If a batch matches, so must each reach that includes
-// it. search downloads only blocks that match.
-func (r Reader) search(objects catalog.Objects, from uint64, matches func(repository.Reach) bool) (hit, error) {
-	var h hit
-	wanted := func(reach repository.Reach) bool {
-		if reach.End > from && matches(reach) {
-			return true
-		}
-		h.after = reach.End
-		return false
-	}
+// search returns the first batch of objects that ends after offset from, and matches, or nil. If a batch matches, so must each reach that
+// includes it. search downloads only blocks that match.
+func (r Reader) search(objects catalog.Objects, from uint64, matches func(repository.Reach) bool) (*repository.TieredBatch, error) {
+	wanted := func(reach repository.Reach) bool { return reach.End > from && matches(reach) }
 	for i := range objects {
 		if !wanted(objects[i].Reach) {
 			continue
 		}
-		head, err := r.Cache.get(request{object: &objects[i], first: indexBlock}, true)
+		head, err := r.get(request{object: &objects[i], first: indexBlock})
 		if err != nil {
-			return h, err
+			return nil, err
 		}
 		for k := range head.index {
 			if !wanted(head.index[k].Reach) {
 				continue
 			}
-			block, err := r.Cache.get(request{&objects[i], k, head.index[k : k+1]}, true)
+			block, err := r.get(request{object: &objects[i], first: k, blocks: head.index[k : k+1]})
 			if err != nil {
-				return h, err
+				return nil, err
 			}
-			// Skip the early batches, because an ordered read searches for each batch. One before offset from stays, to set h.after.
-			n := max(sort.Search(len(block.batches), func(n int) bool { return block.batches[n].Offset > from })-2, 0)
-			for ; n < len(block.batches); n++ {
-				if wanted(block.batches[n].Reach()) {
-					h.TieredBatch = &block.batches[n]
-					return h, nil
+			for n := block.search(target{offset: from}); n < len(block.Batches); n++ {
+				if wanted(block.Batches[n].Reach()) {
+					return &block.Batches[n], nil
 				}
 			}
 		}
 	}
-	return h, nil
+	return nil, nil
 }
 
 // Copies returns copies of the batches of a partition from offset to end, for an object. A batch is valid until the next one. An error is

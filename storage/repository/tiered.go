@@ -11,7 +11,6 @@ import (
 	"io"
 	"io/fs"
 	"iter"
-	"math"
 	"time"
 
 	"github.com/zue-log/zue/storage/batch"
@@ -23,7 +22,7 @@ import (
 
 // Lengths of the parts of a tiered object, in bytes: see FORMAT.md.
 const (
-	tieredFrameBytes = 32
+	tieredFrameBytes = 60
 	blockRowBytes    = 44
 	indexEndBytes    = 5
 )
@@ -165,7 +164,8 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // encode writes the contents of the object.
 func (s *TieredSource) encode(w io.Writer) (Tiered, error) {
-	o, le := Tiered{TieredID: s.TieredID}, binary.LittleEndian
+	o := Tiered{TieredID: s.TieredID}
+	var header Frame
 	var blocks []Block
 	var frame []byte
 	for b, err := range s.Batches {
@@ -178,8 +178,8 @@ func (s *TieredSource) encode(w io.Writer) (Tiered, error) {
 		if len(blocks) == 0 || blocks[len(blocks)-1].Bytes >= s.BlockBytes {
 			blocks = append(blocks, Block{})
 		}
-		frame = le.AppendUint64(le.AppendUint64(le.AppendUint64(frame[:0], b.Offset), b.Global), b.Term)
-		frame = append(le.AppendUint32(le.AppendUint32(frame, b.Checksum), uint32(len(b.Body))), b.Body...)
+		header = header.next(b)
+		frame = append(header.appendTo(frame[:0]), b.Body...)
 		if _, err := w.Write(frame); err != nil {
 			return o, err
 		}
@@ -275,43 +275,36 @@ func (o *Tiered) parseIndex(index []byte) []Block {
 
 // ReadBlocks reads consecutive blocks of [Tiered.ReadIndex] with one request. It passes the verified batches of each block to visit, which may
 // keep them. Errors: [ErrMissing], [ErrChanged].
-func (o *Tiered) ReadBlocks(ctx context.Context, b bucket.Bucket, blocks []Block, visit func(batches []TieredBatch)) error {
+func (o *Tiered) ReadBlocks(ctx context.Context, b bucket.Bucket, blocks []Block, visit func(Extent)) error {
 	lengths := make([]int, len(blocks))
 	for i := range blocks {
 		lengths[i] = blocks[i].Bytes
 	}
 	return o.readRange(ctx, b, blocks[0].position, lengths, func(i int, data []byte) error {
-		batches := blocks[i].parse(data)
-		if batches == nil {
+		e := blocks[i].parse(data)
+		if e == nil {
 			return changed(o.Key(), fmt.Sprintf("the block before offset %d is wrong", blocks[i].End))
 		}
-		visit(batches)
+		visit(*e)
 		return nil
 	})
 }
 
 // parse returns nil unless data is that of the block.
-func (k *Block) parse(data []byte) []TieredBatch {
-	if crc32.Checksum(data, castagnoli) != k.checksum {
+func (k *Block) parse(data []byte) *Extent {
+	e := &Extent{Batches: make([]TieredBatch, 0, k.Batches), data: data, position: int(k.position), starts: make([]int32, 0, k.Batches)}
+	if crc32.Checksum(data, castagnoli) != k.checksum || !e.parse(0) || len(e.Batches) != k.Batches {
 		return nil
 	}
-	batches, le := make([]TieredBatch, k.Batches), binary.LittleEndian
 	var all Reach
-	for i := range batches {
-		if len(data) < tieredFrameBytes || int64(le.Uint32(data[28:])) > int64(len(data)-tieredFrameBytes) {
-			return nil
-		}
-		end := tieredFrameBytes + int(le.Uint32(data[28:]))
-		b := TieredBatch{batch.Framed{Offset: le.Uint64(data), Term: le.Uint64(data[16:]), Checksum: le.Uint32(data[24:]), Body: data[tieredFrameBytes:end:end]}, le.Uint64(data[8:])}
-		if _, err := batch.ParseHeader(b.Body); err != nil || b.Offset < all.End || b.Offset > math.MaxInt64 {
-			return nil
-		}
-		batches[i], all, data = b, all.then(b.Reach()), data[end:]
+	for i := range e.Batches {
+		all = all.then(e.Batches[i].Reach())
 	}
-	if len(data) > 0 || all != k.Reach {
+	last := e.Frame(k.Batches - 1)
+	if all != k.Reach || last.Position+last.Bytes != e.position+len(data) {
 		return nil
 	}
-	return batches
+	return e
 }
 
 // TieredSizes has the sizes of the contents of tiered objects, as a listing shows them.

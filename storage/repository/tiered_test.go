@@ -47,7 +47,7 @@ func readTiered(ctx context.Context, b bucket.Bucket, o *Tiered) (all []TieredBa
 	if err != nil {
 		return nil, err
 	}
-	err = o.ReadBlocks(ctx, b, blocks, func(batches []TieredBatch) { all = append(all, batches...) })
+	err = o.ReadBlocks(ctx, b, blocks, func(e Extent) { all = append(all, e.Batches...) })
 	return all, err
 }
 
@@ -207,6 +207,13 @@ func FuzzTiered(f *testing.F) {
 		o.Size, o.Blocks, o.End, data = int64(len(data)), blocks, end, slices.Clone(data)
 		if !o.Valid() {
 			return
+		}
+		for at := 0; at+tieredFrameBytes <= int(o.Size-o.IndexBytes()); {
+			e := Extent{data: data}
+			frame := e.decodeFrame(at)
+			frame.appendTo(data[:at])
+			e.parseAround(frame) // it must not panic
+			at += max(frame.Bytes, tieredFrameBytes)
 		}
 		rest, index := data[:o.Size-o.IndexBytes()], data[o.Size-o.IndexBytes():]
 		for row := range slices.Chunk(index[:len(index)-indexEndBytes], blockRowBytes) {

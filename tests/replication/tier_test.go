@@ -336,7 +336,11 @@ func testTierFaults(t *testing.T, s3 *seaweed.Server, prefix string) {
 			require.NotContains(t, b.Tier.Problem, seaweed.AccessKey)
 			return b.Tier.LagSeconds > 1 && b.Tier.BacklogBytes > 0 && (fault.Delay > 0 || b.Tier.Problem != "")
 		})
-		require.Equal(t, kerr.KafkaStorageError.Code, u.fetchCode("tiered", unread), "%+v", fault)
+		if fault.Delay == 0 { // a slow download is no error, and neither is one that the server is still retrying
+			u.eventually("a failed fetch", func() error {
+				return errorUnless(u.fetchCode("tiered", unread) == kerr.KafkaStorageError.Code, fmt.Sprintf("%+v", fault))
+			})
+		}
 		local.consume(0)
 		if fault.Delay == 0 {
 			starts, err := u.localStarts("tiered")

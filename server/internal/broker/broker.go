@@ -54,7 +54,6 @@ type Broker struct {
 	Options
 	catalog    *catalog.Catalog
 	partitions partition.Reader // with ReadUncommitted
-	committed  partition.Reader
 	names      topicNames
 	deadlines  *deadlines // of long polls
 	delegated  map[string]operation
@@ -73,7 +72,7 @@ type Broker struct {
 // New returns a broker, and starts its goroutines. The caller must call Wait.
 func New(o Options) *Broker {
 	b := &Broker{Options: o, catalog: o.Node.Catalog(), deadlines: newDeadlines(o.Limits.Stopping), delegated: map[string]operation{}}
-	b.partitions, b.committed = o.Node.Partitions().With(partition.ReadUncommitted), o.Node.Partitions().With(partition.ReadCommitted)
+	b.partitions = o.Node.Partitions().With(partition.ReadUncommitted)
 	b.tasks.Go(b.logOutages)
 	if o.ScrubInterval > 0 {
 		b.tasks.Go(b.scrubRegularly)
@@ -98,6 +97,8 @@ type Caller struct {
 	defaults *settingDefaults // nil until the request needs them
 	caughtUp bool             // a barrier has succeeded
 	repaired bool             // the request has waited for a repair, and does not wait again
+
+	downloads downloads
 }
 
 // Access returns the caller for the next request of a connection. It is [Broker.As], and all that a protocol gets of the broker.

@@ -66,7 +66,7 @@ func (c *Caller) EndOfEpoch(p PartitionRef, epoch int32) (int64, error) {
 		term = uint64(epoch) + firstTerm
 	}
 	err = c.scan(func() (err error) {
-		end, err = c.broker.partitions.EndOfTerm(p.number, term)
+		end, err = c.uncommitted().EndOfTerm(p.number, term)
 		return err
 	})
 	if err != nil {
@@ -83,7 +83,7 @@ func (c *Caller) EpochAt(p PartitionRef, offset uint64) int32 {
 	if err != nil {
 		return NoEpoch
 	}
-	term, found, err := c.broker.partitions.TermAt(p.number, offset, bounds.End)
+	term, found, err := c.uncommitted().TermAt(p.number, offset, bounds.End)
 	if err == nil && !found {
 		return c.Epoch()
 	}

@@ -100,6 +100,7 @@ func (c *Caller) NewFetch(n int, o FetchOptions) *Fetch {
 	o.MaxBytes = max(o.MaxBytes, 1)
 	o.MinBytes, o.Wait = min(o.MinBytes, o.MaxBytes), min(o.Wait, maxWait)
 	f.caller, f.options = *c, o
+	f.caller.downloads.hurried = o.AllPartitions          // the bucket must not hold back the partitions with local records
 	if cap(f.Partitions) < n || cap(f.Partitions) > 2*n { // a waiting fetch pays only for n
 		f.Partitions, f.next = make([]FetchPartition, 0, n), make([]catalog.Position, 0, n)
 	}

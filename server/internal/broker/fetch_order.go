@@ -89,7 +89,7 @@ func (f *Fetch) readRuns(ranges []storage.PartitionRange, ranged []*Fetched) {
 func (f *Fetch) merge(ranges []storage.PartitionRange) (runs []partition.Run, onHeap bool, err error) {
 	read := func() error {
 		var lease storage.Lease
-		runs, lease, err = f.caller.broker.committed.Merged(ranges, storage.Limit{Bytes: f.options.MaxBytes})
+		runs, lease, err = f.caller.committed().Merged(ranges, storage.Limit{Bytes: f.options.MaxBytes})
 		f.hold(lease)
 		onHeap = lease == storage.Lease{}
 		return err

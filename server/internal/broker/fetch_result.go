@@ -200,7 +200,8 @@ func (f *Fetch) readPartition(topics *resolver, i int) (p Fetched, fits bool) {
 			err = f.readRecords(&p)
 		}
 	}
-	if errors.Is(err, storage.ErrBeyondLimit) {
+	downloading := f.caller.downloads.hurried && errors.Is(err, partition.ErrSlow) // no error: a later fetch gets the records
+	if downloading || errors.Is(err, storage.ErrBeyondLimit) {
 		return p, false
 	}
 	p.Err = f.caller.broker.Fault(err)
@@ -233,7 +234,7 @@ func (f *Fetch) readRecords(p *Fetched) error {
 	case !p.Ref.wholeLog():
 		return f.readBatches(p)
 	}
-	entries, lease, err := f.caller.broker.committed.Entries(f.caller.broker.catalog.LogView(), p.Offset, p.Until, f.options.MaxBytes)
+	entries, lease, err := f.caller.committed().Entries(f.caller.broker.catalog.LogView(), p.Offset, p.Until, f.options.MaxBytes)
 	if err != nil {
 		return err
 	}
@@ -252,9 +253,9 @@ func (f *Fetch) readRecords(p *Fetched) error {
 // readBatches adds the batches that a partition has in its next segment, as far as they fit. After an error, it has added none.
 func (f *Fetch) readBatches(p *Fetched) error {
 	b, had := f.caller.broker, len(p.Batches)
-	reader := b.committed
+	reader := f.caller.committed()
 	if f.options.Uncommitted {
-		reader = b.partitions
+		reader = f.caller.uncommitted()
 	}
 	if f.stalled {
 		reader = reader.Impatient()

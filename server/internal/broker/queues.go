@@ -53,9 +53,9 @@ func (c *Caller) Batches(s Span, visit func([]storage.PartitionBatch)) (next uin
 	if s.From < bounds.Start {
 		return min(bounds.Start, s.End), nil
 	}
-	reader := c.broker.partitions
+	reader := c.uncommitted()
 	if s.Committed {
-		reader = c.broker.committed
+		reader = c.committed()
 	}
 	read := func() error {
 		batches, after, lease, err := reader.Visible(nil, s.Partition.number, s.From, s.End, storage.Limit{Bytes: s.Bytes})

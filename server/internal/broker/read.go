@@ -24,9 +24,9 @@ func (c *Caller) Record(p PartitionRef, offset uint64) (batch.Record, storage.Le
 	if err != nil {
 		return batch.Record{}, storage.Lease{}, err
 	}
-	rec, lease, err := c.broker.committed.Record(number, offset, c.Meter.ReserveBatch)
+	rec, lease, err := c.committed().Record(number, offset, c.Meter.ReserveBatch)
 	if err != nil && c.retry(err) {
-		rec, lease, err = c.broker.committed.Record(number, offset, c.Meter.ReserveBatch)
+		rec, lease, err = c.committed().Record(number, offset, c.Meter.ReserveBatch)
 	}
 	if err != nil {
 		return rec, lease, c.broker.Fault(err)
@@ -41,7 +41,7 @@ func (c *Caller) OffsetForTime(p PartitionRef, ms int64) (offset uint64, at int6
 	if _, err := c.Resolve(wire.RightDescribe, &p); err != nil {
 		return 0, NoTime, err
 	}
-	err = c.scan(func() (err error) {
+	err = c.timedScan(func() (err error) {
 		offset, at, err = c.search(&p, ms)
 		return err
 	})
@@ -64,10 +64,10 @@ func (c *Caller) LatestRecord(p PartitionRef) (offset uint64, at int64, err erro
 	if err != nil {
 		return 0, NoTime, err
 	}
-	err = c.scan(func() (err error) {
+	err = c.timedScan(func() (err error) {
 		ctx, cancel := context.WithTimeout(c.broker.Limits.Stopping, c.broker.Limits.Timeouts.Search)
 		defer cancel()
-		offset, at, err = c.broker.partitions.LatestRecord(ctx, number, c.Meter.ReserveBatch)
+		offset, at, err = c.uncommitted().LatestRecord(ctx, number, c.Meter.ReserveBatch)
 		return err
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
@@ -76,13 +76,19 @@ func (c *Caller) LatestRecord(p PartitionRef) (offset uint64, at int64, err erro
 	return offset, at, err
 }
 
+// timedScan is like scan, for a read with a timeout. The read is repeated after each download, so that a slow bucket does not use up its time.
+func (c *Caller) timedScan(read func() error) error {
+	return c.EachPartition(1, func(int) error { return c.scan(read) })
+}
+
 // scan runs a read that may take long, within the limit of such reads.
 func (c *Caller) scan(read func() error) error {
 	leave, err := c.Meter.EnterScan()
 	if err != nil {
 		return err
 	}
-	defer leave()
+	c.downloads.leaveScan = leave
+	defer c.downloads.endScan()
 	defer c.Meter.FreeBatch() // so that the request does not hold this memory while its next search waits
 	if err = read(); c.retry(err) {
 		err = read()
@@ -101,5 +107,5 @@ func (c *Caller) search(p *PartitionRef, ms int64) (offset uint64, at int64, err
 	}
 	ctx, cancel := context.WithTimeout(b.Limits.Stopping, b.Limits.Timeouts.Search)
 	defer cancel()
-	return b.partitions.OffsetForTime(ctx, p.number, ms, c.Meter.ReserveBatch)
+	return c.uncommitted().OffsetForTime(ctx, p.number, ms, c.Meter.ReserveBatch)
 }

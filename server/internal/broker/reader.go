@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
@@ -165,13 +166,15 @@ func (r *Reader) Remaining() (before, after uint64) {
 	return before, after
 }
 
-// eachPlace calls do with each partition and its bounds, as a scan. After damage, it begins again.
+// eachPlace calls do with each partition and its bounds, as a scan. It may repeat calls: see [Caller.EachPartition]. After damage, it
+// begins again.
 func (r *Reader) eachPlace(do func(p *place, number uint32, b Bounds) error) error {
 	c := r.caller
 	return c.scan(func() error {
 		began, topics := time.Now(), resolver{caller: c, right: wire.RightRead}
-		for i := range r.places {
-			if time.Since(began) > c.broker.Limits.Timeouts.Frame {
+		c.downloads.waited = 0
+		return c.EachPartition(len(r.places), func(i int) error {
+			if time.Since(began)-c.downloads.waited > c.broker.Limits.Timeouts.Frame {
 				return fault.New(fault.SearchTooLong, "the search in %d partitions has taken too long: retry, or read fewer", len(r.places))
 			}
 			ref := r.ref(&r.places[i])
@@ -179,11 +182,8 @@ func (r *Reader) eachPlace(do func(p *place, number uint32, b Bounds) error) err
 			if err = cmp.Or(err, c.Meter.Account.Err()); err != nil {
 				return err
 			}
-			if err := do(&r.places[i], ref.number, bounds); err != nil {
-				return err
-			}
-		}
-		return nil
+			return do(&r.places[i], ref.number, bounds)
+		})
 	})
 }
 
@@ -200,7 +200,7 @@ func (r *Reader) seek(global uint64) error {
 	err := r.eachPlace(func(p *place, number uint32, b Bounds) (err error) {
 		offset := b.Start
 		if global > 0 {
-			offset, err = r.caller.broker.committed.OffsetAt(number, global, b.Start, b.End)
+			offset, err = r.caller.committed().OffsetAt(number, global, b.Start, b.End)
 		}
 		r.move(p, offset)
 		return err
@@ -233,7 +233,7 @@ func (r *Reader) seekFirst(choose func(*place, Bounds) (uint64, error)) error {
 		if err != nil || offset == b.End {
 			return err
 		}
-		global, _, err := r.caller.broker.committed.GlobalOffset(number, offset)
+		global, _, err := r.caller.committed().GlobalOffset(number, offset)
 		if err == nil {
 			first = min(first, global)
 		}
@@ -266,7 +266,7 @@ func (r *Reader) SeekOffset(offset uint64) error {
 		if offset < b.Start || offset > b.End {
 			return &storage.OffsetError{Offset: offset, First: b.Start, End: b.End}
 		}
-		global, _, err := r.caller.broker.committed.GlobalOffset(number, offset)
+		global, _, err := r.caller.committed().GlobalOffset(number, offset)
 		if err == nil {
 			r.move(p, offset)
 			r.cursor.Global, r.cursor.Sum = min(r.cursor.Global, global), r.sum
@@ -367,7 +367,7 @@ func (r *Reader) visitRun(p *place, run *Fetched, visit Visit) (more bool, err e
 	if run.Next <= p.offset {
 		return true, nil
 	}
-	global, stored, err := r.globalOffset(run.Ref.number, run.Next-1) // the last records are hidden, or were removed
+	global, stored, err := r.globalOffset(r.caller.committed(), run.Ref.number, run.Next-1) // the last records are hidden, or were removed
 	if err != nil {
 		return false, err
 	}
@@ -387,7 +387,7 @@ func (r *Reader) pass(p *place, offset, global uint64) {
 
 func (r *Reader) visitBatch(p *place, b *storage.PartitionBatch, visit Visit) (more bool, err error) {
 	ref := r.ref(p)
-	first, stored, err := r.globalOffset(ref.number, b.Offset)
+	first, stored, err := r.globalOffset(r.caller.committed(), ref.number, b.Offset)
 	if !stored { // the next fetch finds out why the batch was just removed
 		return false, err
 	}
@@ -413,8 +413,7 @@ func (r *Reader) visitBatch(p *place, b *storage.PartitionBatch, visit Visit) (m
 	}
 }
 
-func (r *Reader) globalOffset(number uint32, offset uint64) (global uint64, stored bool, err error) {
-	committed := r.caller.broker.committed
+func (r *Reader) globalOffset(committed partition.Reader, number uint32, offset uint64) (global uint64, stored bool, err error) {
 	if global, stored, err = committed.GlobalOffset(number, offset); r.caller.retry(err) {
 		return committed.GlobalOffset(number, offset)
 	}

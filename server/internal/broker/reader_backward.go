@@ -2,16 +2,18 @@ package broker
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"time"
 
+	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
 
 // Approximate memory, in bytes, for a lastRecord, and for the position of a record in its batch.
 const (
-	lastRecordMemory = 64
+	lastRecordMemory = 128
 	positionMemory   = 4
 )
 
@@ -29,18 +31,15 @@ func (r *Reader) Backward(deadline time.Time, visit Visit) error {
 	if err := c.Meter.Take(len(r.places) * lastRecordMemory); err != nil {
 		return err
 	}
-	var lasts []lastRecord // ascending
+	lastOf := map[*place]lastRecord{}
 	err := r.eachPlace(func(p *place, _ uint32, _ Bounds) error {
-		if p == &r.places[0] {
-			lasts = nil
-		}
 		last, found, err := r.findLast(p)
 		if found {
-			lasts = append(lasts, last)
+			lastOf[p] = last
 		}
 		return err
 	})
-	slices.SortFunc(lasts, compareGlobal)
+	lasts := slices.SortedFunc(maps.Values(lastOf), compareGlobal)
 	for more := true; err == nil && more && len(lasts) > 0; more = more && time.Now().Before(deadline) {
 		c.Meter.Yield()
 		last, found := lasts[len(lasts)-1], false
@@ -60,6 +59,9 @@ func (r *Reader) Backward(deadline time.Time, visit Visit) error {
 	return c.broker.Fault(err)
 }
 
+// backward returns the reader for the batches before the cursor.
+func (r *Reader) backward() partition.Reader { return r.caller.committed().Backward(len(r.places)) }
+
 // findLast returns the last record of a partition before the cursor. Without such a record, it moves the partition to its start.
 func (r *Reader) findLast(p *place) (last lastRecord, found bool, err error) {
 	b, number := r.caller.broker, r.ref(p).number
@@ -68,7 +70,7 @@ func (r *Reader) findLast(p *place) (last lastRecord, found bool, err error) {
 		if err != nil {
 			return last, false, err
 		}
-		end, err := b.committed.OffsetAt(number, r.cursor.Global, bounds.Start, min(p.offset, bounds.Stable))
+		end, err := r.backward().OffsetAt(number, r.cursor.Global, bounds.Start, min(p.offset, bounds.Stable))
 		if err != nil {
 			return last, false, err
 		}
@@ -76,7 +78,7 @@ func (r *Reader) findLast(p *place) (last lastRecord, found bool, err error) {
 			r.move(p, end)
 			return last, false, nil
 		}
-		global, stored, err := r.globalOffset(number, end-1)
+		global, stored, err := r.globalOffset(r.backward(), number, end-1)
 		if stored || err != nil { // otherwise the cleaner has just removed it
 			return lastRecord{p, end - 1, global}, stored, err
 		}
@@ -86,7 +88,7 @@ func (r *Reader) findLast(p *place) (last lastRecord, found bool, err error) {
 // visitBackward visits the records of a batch, from last down to the batch's first one or the partition's start.
 func (r *Reader) visitBackward(last lastRecord, visit Visit) (more bool, err error) {
 	c, ref := r.caller, r.ref(last.place)
-	b, hidden, lease, err := c.broker.batchAt(ref.number, last.offset)
+	b, hidden, lease, err := r.batchAt(ref.number, last.offset)
 	defer lease.Release()
 	usage, unknown := c.broker.catalog.Usage(ref.number)
 	if err = cmp.Or(err, unknown); err != nil || b == nil || last.offset < usage.Start { // it was just removed
@@ -112,11 +114,11 @@ func (r *Reader) visitBackward(last lastRecord, visit Visit) (more bool, err err
 
 // batchAt returns the batch that has an offset of a partition, or nil. hidden reports that readers of committed records do not see it.
 // The caller must release the lease.
-func (b *Broker) batchAt(number uint32, offset uint64) (found *storage.PartitionBatch, hidden bool, lease storage.Lease, err error) {
-	batches, _, lease, err := b.committed.Visible(nil, number, offset, offset+1, storage.Limit{})
+func (r *Reader) batchAt(number uint32, offset uint64) (found *storage.PartitionBatch, hidden bool, lease storage.Lease, err error) {
+	batches, _, lease, err := r.backward().Visible(nil, number, offset, offset+1, storage.Limit{})
 	if hidden = len(batches) == 0 && err == nil; hidden {
 		lease.Release()
-		batches, lease, err = b.committed.Batches(nil, number, offset, offset+1, storage.Limit{})
+		batches, lease, err = r.backward().Batches(nil, number, offset, offset+1, storage.Limit{})
 	}
 	if len(batches) == 0 {
 		return nil, false, lease, err
@@ -127,12 +129,12 @@ func (b *Broker) batchAt(number uint32, offset uint64) (found *storage.Partition
 // backOverAborted moves a partition back to the end of its last batch that readers see.
 func (r *Reader) backOverAborted(p *place, number uint32, bounds Bounds) error {
 	for p.offset > bounds.Start {
-		b, hidden, lease, err := r.caller.broker.batchAt(number, p.offset-1)
+		b, hidden, lease, err := r.batchAt(number, p.offset-1)
 		lease.Release()
 		if !hidden {
 			return err
 		}
-		offset, err := r.caller.broker.committed.OffsetAt(number, r.cursor.Global, bounds.Start, b.Offset)
+		offset, err := r.caller.committed().OffsetAt(number, r.cursor.Global, bounds.Start, b.Offset)
 		if err != nil {
 			return err
 		}

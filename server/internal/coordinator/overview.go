@@ -348,13 +348,18 @@ func (r *Reset) plan(caller *broker.Caller, g progress) (changes []ResetOffset, 
 			return nil, nil, fault.New(fault.InvalidPartitions, "a reset can have at most %d partitions: name one topic", maxShownOffsets)
 		}
 		for i := range t.Partitions {
-			to, err := r.target(caller, t.Partition(i))
-			if err != nil {
-				return nil, nil, err
-			}
-			changes = append(changes, ResetOffset{name, int32(i), old[groups.Partition{Topic: name, Index: int32(i)}], to})
-			commit = append(commit, Offset{Partition: t.Partition(i), Offset: groups.Offset{Next: int64(to), Epoch: broker.NoEpoch}})
+			changes = append(changes, ResetOffset{name, int32(i), old[groups.Partition{Topic: name, Index: int32(i)}], 0})
+			commit = append(commit, Offset{Partition: t.Partition(i), Offset: groups.Offset{Epoch: broker.NoEpoch}})
 		}
+	}
+	err = caller.EachPartition(len(commit), func(i int) error {
+		to, err := r.target(caller, commit[i].Partition)
+		changes[i].To = to
+		commit[i].Next = int64(to)
+		return err
+	})
+	if err != nil {
+		return nil, nil, err
 	}
 	return changes, commit, nil
 }

@@ -242,10 +242,33 @@ func (f *shareFetch) await(a *share.Acquisition, wait time.Duration) bool {
 	return f.caller.Await(a.Freed, wait, positions)
 }
 
+// queueSearch is a new queue whose first offset needs a search by time.
+type queueSearch struct {
+	partition *SharePartition
+	start     share.Position
+}
+
+// searchStarts returns the position of each queue's first record that is at most this old. A failed search sets its partition's error.
+func (f *shareFetch) searchStarts(searches []queueSearch, age time.Duration) (found []share.Position) {
+	since := max(time.Now().Add(-age).UnixMilli(), 0)
+	_ = f.caller.EachPartition(len(searches), func(i int) error { // no call returns an error
+		s := &searches[i]
+		s.start.Offset, _, s.partition.Err = f.caller.OffsetForTime(s.partition.Ref, since)
+		return nil
+	})
+	for _, s := range searches {
+		if s.partition.Err == nil {
+			found = append(found, s.start)
+		}
+	}
+	return found
+}
+
 // startQueues begins the queues in these positions of f.readable.
 func (f *shareFetch) startQueues(missing []int, settings *share.Settings) error {
 	c, reset := f.coordinator, cmp.Or(f.Reset, &settings.Reset)
 	var positions []share.Position
+	var searches []queueSearch
 	var topic broker.Topic
 	var width int32 // of the topic when the group began to read it
 	for _, i := range missing {
@@ -259,11 +282,15 @@ func (f *shareFetch) startQueues(missing []int, settings *share.Settings) error 
 		case reset.Earliest || p.Ref.Index() >= width:
 			offset = bounds.Start
 		case reset.Age != nil && p.Err == nil:
-			offset, _, p.Err = f.caller.OffsetForTime(p.Ref, max(time.Now().Add(-*reset.Age).UnixMilli(), 0))
+			searches = append(searches, queueSearch{p, share.Position{Partition: bounds.Number, Width: int32(len(topic.Partitions))}})
+			continue
 		}
 		if p.Err == nil {
 			positions = append(positions, share.Position{Partition: bounds.Number, Offset: offset, Width: int32(len(topic.Partitions))})
 		}
+	}
+	if len(searches) > 0 {
+		positions = append(positions, f.searchStarts(searches, *reset.Age)...)
 	}
 	var refused error
 	err := c.runner.Write(c.broker.Limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {

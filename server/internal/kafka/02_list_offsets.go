@@ -56,28 +56,51 @@ func listOffsets(s *session, r *kmsg.ListOffsetsRequest, a *kmsg.ListOffsetsResp
 			asked.add(t.Topic, p.Partition, p)
 		}
 	}
-	for _, t := range asked.topics {
-		topic := kmsg.ListOffsetsResponseTopic{Topic: t.name}
-		for _, p := range t.partitions {
-			out, err := kmsg.NewListOffsetsResponseTopicPartition(), stale
-			out.Partition = p.Partition
-			switch since, special := specialSince[p.Timestamp]; {
-			case err != nil:
-			case asked.repeated[topicPartition{t.name, p.Partition}], r.IsolationLevel < 0, r.IsolationLevel > 1, p.MaxNumOffsets < 0:
-				err = kerr.InvalidRequest
-			case p.Timestamp < 0 && (!special || r.Version < since):
-				err = kerr.UnsupportedVersion
-			case r.Version == 0:
-				out.OldStyleOffsets, err = findOldStyleOffsets(&s.caller, broker.Named(t.name, p.Partition), p)
-			default:
-				err = findOffset(&s.caller, broker.Named(t.name, p.Partition), p, r, &out)
-			}
-			out.ErrorCode = code(err)
-			topic.Partitions = append(topic.Partitions, out)
-		}
-		a.Topics = append(a.Topics, topic)
+	var all []requestPosition
+	for i, t := range asked.topics {
+		a.Topics = append(a.Topics, kmsg.ListOffsetsResponseTopic{Topic: t.name, Partitions: make([]listedOffset, len(t.partitions))})
+		all = appendPositions(all, i, len(t.partitions))
 	}
-	return nil
+	return s.caller.EachPartition(len(all), func(i int) error {
+		at := all[i]
+		t := &asked.topics[at.topic]
+		p, refusal := t.partitions[at.partition], stale
+		if refusal == nil && asked.repeated[topicPartition{t.name, p.Partition}] {
+			refusal = kerr.InvalidRequest
+		}
+		a.Topics[at.topic].Partitions[at.partition] = listOffset(&s.caller, r, t.name, p, refusal)
+		return nil
+	})
+}
+
+// requestPosition locates a partition in the nested lists of a request and of its response.
+type requestPosition struct{ topic, partition int32 }
+
+// appendPositions appends the positions of the partitions of one topic.
+func appendPositions(all []requestPosition, topic, partitions int) []requestPosition {
+	for partition := range int32(partitions) {
+		all = append(all, requestPosition{int32(topic), partition})
+	}
+	return all
+}
+
+// listOffset returns the response for one partition. If err is not nil, the response has that error.
+func listOffset(c *broker.Caller, r *kmsg.ListOffsetsRequest, topic string, p offsetQuery, err error) listedOffset {
+	out := kmsg.NewListOffsetsResponseTopicPartition()
+	out.Partition = p.Partition
+	switch since, special := specialSince[p.Timestamp]; {
+	case err != nil:
+	case r.IsolationLevel < 0, r.IsolationLevel > 1, p.MaxNumOffsets < 0:
+		err = kerr.InvalidRequest
+	case p.Timestamp < 0 && (!special || r.Version < since):
+		err = kerr.UnsupportedVersion
+	case r.Version == 0:
+		out.OldStyleOffsets, err = findOldStyleOffsets(c, broker.Named(topic, p.Partition), p)
+	default:
+		err = findOffset(c, broker.Named(topic, p.Partition), p, r, &out)
+	}
+	out.ErrorCode = code(err)
+	return out
 }
 
 // findOffset finds the offset for a time, or for a special timestamp. If it finds none, out is unchanged.

@@ -23,21 +23,26 @@ func init() {
 func offsetForLeaderEpoch(s *session, r *kmsg.OffsetForLeaderEpochRequest, a *kmsg.OffsetForLeaderEpochResponse) error {
 	c := &s.caller
 	_, stale := c.Barrier(0)
-	for _, t := range r.Topics {
-		topic := kmsg.OffsetForLeaderEpochResponseTopic{Topic: t.Topic}
-		for _, p := range t.Partitions {
-			ref, out := broker.Named(t.Topic, p.Partition), kmsg.NewOffsetForLeaderEpochResponseTopicPartition()
-			_, err := c.Bounds(ref)
-			if err = cmp.Or(stale, err, c.CheckEpoch(p.CurrentLeaderEpoch)); err == nil {
-				out.EndOffset, err = c.EndOfEpoch(ref, p.LeaderEpoch)
-			}
-			if out.EndOffset >= 0 {
-				out.LeaderEpoch = p.LeaderEpoch
-			}
-			out.Partition, out.ErrorCode = p.Partition, code(err)
-			topic.Partitions = append(topic.Partitions, out)
-		}
-		a.Topics = append(a.Topics, topic)
+	var all []requestPosition
+	for i, t := range r.Topics {
+		partitions := make([]kmsg.OffsetForLeaderEpochResponseTopicPartition, len(t.Partitions))
+		a.Topics = append(a.Topics, kmsg.OffsetForLeaderEpochResponseTopic{Topic: t.Topic, Partitions: partitions})
+		all = appendPositions(all, i, len(partitions))
 	}
-	return nil
+	return c.EachPartition(len(all), func(i int) error {
+		at := all[i]
+		t := &r.Topics[at.topic]
+		p := &t.Partitions[at.partition]
+		ref, out := broker.Named(t.Topic, p.Partition), kmsg.NewOffsetForLeaderEpochResponseTopicPartition()
+		_, err := c.Bounds(ref)
+		if err = cmp.Or(stale, err, c.CheckEpoch(p.CurrentLeaderEpoch)); err == nil {
+			out.EndOffset, err = c.EndOfEpoch(ref, p.LeaderEpoch)
+		}
+		if out.EndOffset >= 0 {
+			out.LeaderEpoch = p.LeaderEpoch
+		}
+		out.Partition, out.ErrorCode = p.Partition, code(err)
+		a.Topics[at.topic].Partitions[at.partition] = out
+		return nil
+	})
 }

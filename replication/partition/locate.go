@@ -1,0 +1,99 @@
+package partition
+
+import (
+	"sort"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/storage/repository"
+)
+
+// The partitions of an ordered read may fill one part in windowShare of the cache with their first windows, but each window has at
+// most maxFirstWindow bytes.
+const (
+	windowShare    = 16
+	maxFirstWindow = 64 << 10
+)
+
+// Backward returns a reader for a caller that moves backwards through this many partitions at once. The reader's results are the
+// same, but it downloads the batches before the requested one, instead of those after it.
+func (r Reader) Backward(partitions int) Reader {
+	r.backward = true
+	r.interleaved = partitions
+	return r
+}
+
+// frameOf returns the frame of the target, which must be in the object, and sets a bookmark there.
+func (r Reader) frameOf(o *catalog.Object, t target) (f repository.Frame, err error) {
+	if f, found := r.Cache.bookmarkAt(o, t); found {
+		return f, nil
+	}
+	p, _ := r.Cache.loadedPart(o, t)
+	if p == nil {
+		if p, err = r.blockWith(o, t); err != nil {
+			return f, err
+		}
+	}
+	i := p.search(t)
+	r.Cache.remember(p, i)
+	return p.Frame(i), nil
+}
+
+// blockWith returns the block with the target, which must be in the object.
+func (r Reader) blockWith(o *catalog.Object, t target) (*part, error) {
+	head, err := r.get(request{object: o, first: indexBlock})
+	if err != nil {
+		return nil, err
+	}
+	k := sort.Search(len(head.index), func(k int) bool { return t.isBefore(head.index[k].End, head.index[k].GlobalEnd) })
+	return r.get(request{object: o, first: k, blocks: head.index[k : k+1]})
+}
+
+// partWith returns a part with the first batch of an object that ends after an offset. It downloads a whole block, unless a bookmark
+// shows that the reader was here before, and the reader would not finish a block before the cache evicts it.
+func (r Reader) partWith(o *catalog.Object, offset uint64, limit storage.Limit) (*part, error) {
+	t := target{offset: offset}
+	p, cachedBytes := r.Cache.loadedPart(o, t)
+	if p != nil {
+		return p, nil
+	}
+	f, found := r.Cache.bookmarkAt(o, t)
+	if found && limit.Strict && batch.FrameSize+f.BatchBytes() > limit.Bytes {
+		return nil, storage.ErrBeyondLimit
+	}
+	if !found && r.backward {
+		f, found = r.Cache.bookmarkAfter(o, offset)
+	}
+	blockBytes := int(o.Size-o.IndexBytes()) / int(o.Blocks)
+	if !found || max(limit.Bytes, cachedBytes) >= blockBytes {
+		return r.blockWith(o, t)
+	}
+	// The cached bytes show how much of the object the reader uses before the cache evicts it. If a window of half as many bytes
+	// is evicted unread, that wastes at most half a byte for each byte that was read.
+	bytes := max(limit.Bytes, cachedBytes/2)
+	if r.interleaved > 0 {
+		bytes = max(bytes, min(r.Cache.o.Bytes/windowShare/r.interleaved, maxFirstWindow))
+	}
+	return r.get(request{object: o, first: windowBlock, window: r.windowAt(f, offset, bytes)})
+}
+
+// window is a range of an object around a bookmark: see [repository.Tiered.ReadAround].
+type window struct {
+	frame         repository.Frame
+	before, after int
+	wanted        int // the position in the object of the batch for which the window is downloaded
+}
+
+// windowAt returns a window of about this many bytes with the batch at an offset, which is the batch of f or the previous one.
+func (r Reader) windowAt(f repository.Frame, offset uint64, bytes int) window {
+	// Neighbouring batches often have the same length, and an incomplete batch is useless.
+	wholeBatches := func(each int) int { return max(bytes/each, 1) * each }
+	switch {
+	case offset < f.PreviousEnd:
+		return window{frame: f, before: wholeBatches(max(f.PreviousBytes, 1)), wanted: f.Position - f.PreviousBytes}
+	case r.backward:
+		return window{frame: f, before: wholeBatches(f.Bytes) - f.Bytes, after: f.BatchBytes(), wanted: f.Position}
+	}
+	return window{frame: f, after: wholeBatches(f.Bytes), wanted: f.Position}
+}

@@ -1,0 +1,232 @@
+package partition
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/storage"
+)
+
+const (
+	// maxPatience is how long a reader waits for one download. Most clients drop a connection that is silent for 30 s, so they
+	// still learn the reason. briefPatience is the same for a reader from [Reader.Hurried].
+	maxPatience   = 20 * time.Second
+	briefPatience = 2 * time.Second
+	// minPatience applies while the bucket is silent or fails, so that a request for many partitions ends soon. A failure counts
+	// for failureMemory, unless a download succeeds.
+	minPatience   = 20 * time.Millisecond
+	failureMemory = 5 * time.Second
+)
+
+// ErrSlow is the error of a reader that has stopped waiting for a bucket that seems to work. The download continues. It wraps [ErrBucket].
+var ErrSlow = fmt.Errorf("%w: it responds slowly: retry", ErrBucket)
+
+var errSilent = fmt.Errorf("%w: it has not responded for %v: check the bucket and the network", ErrBucket, maxPatience)
+
+// Waiter waits for downloads on behalf of a client.
+type Waiter interface {
+	// AwaitDownload returns nil when done is closed or the timeout has passed. An error, as for a client that has gone, ends the read.
+	AwaitDownload(done <-chan struct{}, timeout time.Duration) error
+}
+
+// WithWaiter returns a reader that calls w to wait for downloads.
+func (r Reader) WithWaiter(w Waiter) Reader {
+	r.waiter = w
+	return r
+}
+
+// Hurried returns a reader that waits only briefly for a download. It is for a caller that has other records to deliver.
+func (r Reader) Hurried() Reader {
+	r.hurried = true
+	return r
+}
+
+// Impatient returns a reader that only begins a download, and then returns storage.ErrBeyondLimit, as with a strict limit.
+func (r Reader) Impatient() Reader {
+	r.impatient = true
+	return r
+}
+
+// get returns the first part of a request.
+func (r Reader) get(req request) (*part, error) {
+	if r.Cache == nil {
+		return nil, fmt.Errorf("%w: this node has none: start it with --bucket", ErrBucket)
+	}
+	if r.lookup != nil {
+		return r.lookup.get(r, req)
+	}
+	for {
+		p, ready, err := r.Cache.find(req)
+		if err != nil {
+			return nil, err
+		}
+		if err := r.await(ready); err != nil {
+			return nil, err
+		}
+		if p != nil {
+			return p, p.err
+		}
+	}
+}
+
+// await returns nil when ready is closed, or the reason why the reader waits no longer.
+func (r Reader) await(ready <-chan struct{}) error {
+	if isClosed(ready) {
+		return nil
+	}
+	if r.impatient {
+		return storage.ErrBeyondLimit
+	}
+	patience := maxPatience
+	if r.hurried {
+		patience = briefPatience
+	}
+	timeout := r.Cache.timeLeft(patience)
+	if r.waiter == nil {
+		select {
+		case <-ready:
+		case <-time.After(timeout):
+		}
+	} else if err := r.waiter.AwaitDownload(ready, timeout); err != nil {
+		return err
+	}
+	if isClosed(ready) {
+		return nil
+	}
+	return r.Cache.timeoutError()
+}
+
+// timeoutError returns the error for a reader that has waited in vain.
+func (c *Cache) timeoutError() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch {
+	case c.failing():
+		return c.status.Err
+	case time.Since(c.silentSince) >= maxPatience:
+		return errSilent
+	}
+	return ErrSlow
+}
+
+// failing reports whether the last download has just failed, for a reason that applies to all objects. The caller holds c.mu.
+func (c *Cache) failing() bool {
+	return c.status.Err != nil && !ofOneObject(c.status.Err) && time.Since(c.failed) < failureMemory
+}
+
+func isClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}
+
+// timeLeft returns how long a reader with this patience waits. The time for which the bucket has been silent already counts.
+func (c *Cache) timeLeft(patience time.Duration) time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.failing() {
+		return minPatience
+	}
+	return max(patience-time.Since(c.silentSince), minPatience)
+}
+
+// Each calls do for each i from 0 to n-1, so that the downloads of all calls overlap, and returns the first error.
+//
+// All calls run on the caller's goroutine, in any order. If the reader that do gets needs a download, it begins the download and
+// fails. Each ignores the result of that call, continues with other ones, and repeats the call when the download has ended. So do must
+// be repeatable, and only its last call for each i counts.
+func (r Reader) Each(n int, do func(r Reader, i int) error) error {
+	if r.Cache == nil || r.lookup != nil { // an outer Each repeats all calls
+		for i := range n {
+			if err := do(r, i); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	group := &lookupGroup{}
+	var waiting []*lookup
+	for next := 0; next < n || len(waiting) > 0; {
+		if next < n && len(waiting) < maxRequests {
+			r.lookup = &lookup{group: group, i: next}
+			next++
+		} else {
+			r.lookup, waiting = waiting[0], waiting[1:]
+			r.lookup.resume(r)
+		}
+		err := do(r, r.lookup.i)
+		if r.lookup.postponed {
+			waiting = append(waiting, r.lookup)
+		} else if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// lookupGroup is the state that the lookups of one [Reader.Each] share.
+type lookupGroup struct {
+	memory int   // of the parts for which lookups wait
+	err    error // why a wait has failed; no lookup waits after that
+}
+
+// lookup is the work of [Reader.Each] for one i.
+type lookup struct {
+	group     *lookupGroup
+	i         int
+	postponed bool            // the current call must be repeated
+	ready     <-chan struct{} // closed when that is worthwhile; nil: after the other lookups have had their turn
+	part      *part           // the last one for which the lookup has waited
+	memory    int             // its share of group.memory
+	requested []partKey       // all parts for which it has waited
+}
+
+var errPostponed = fmt.Errorf("%w: the download has not ended yet", ErrBucket)
+
+// resume waits until a postponed lookup can continue.
+func (l *lookup) resume(r Reader) {
+	if l.ready != nil && l.group.err == nil {
+		l.group.err = r.await(l.ready)
+	}
+	l.group.memory -= l.memory
+	l.postponed, l.ready, l.memory = false, nil, 0
+}
+
+// get returns a part if it is loaded, and otherwise postpones the lookup.
+func (l *lookup) get(r Reader, req request) (*part, error) {
+	key := req.key()
+	if p := r.Cache.peek(key); p != nil {
+		return p, nil
+	}
+	switch {
+	case l.postponed:
+		return nil, errPostponed
+	case l.part != nil && l.part.key == key && isClosed(l.part.done): // it has failed, or was evicted already
+		return l.part, l.part.err
+	case l.group.err != nil:
+		return nil, l.group.err
+	case slices.Contains(l.requested, key): // the cache cannot hold all that the lookup needs, so repeating it would never end
+		r.lookup = nil
+		return r.get(req)
+	}
+	_, memory := req.memory()
+	if l.group.memory > 0 && l.group.memory+memory > r.Cache.o.Bytes/2 { // the download could evict parts before their use
+		l.postponed = true
+		return nil, errPostponed
+	}
+	p, ready, err := r.Cache.find(req)
+	if err != nil {
+		return nil, err
+	}
+	if p != nil {
+		l.part, l.memory = p, memory
+		l.requested = append(l.requested, key)
+		l.group.memory += memory
+	}
+	l.postponed, l.ready = true, ready
+	return nil, errPostponed
+}

@@ -1,0 +1,152 @@
+package repository
+
+import (
+	"context"
+	"encoding/binary"
+	"fmt"
+	"hash/crc32"
+	"math"
+
+	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/storage/bucket"
+)
+
+// Frame is the header of a batch in a tiered object. It has its own checksum, and also describes the previous batch. So a reader
+// that remembers one frame can continue in either direction, without the index and without downloading a whole block.
+type Frame struct {
+	Offset, Global uint64 // of the batch's first record
+	// PreviousEnd and PreviousGlobalEnd are the offsets after the previous batch of the object, or 0 for the first batch.
+	PreviousEnd, PreviousGlobalEnd uint64
+	// Position is where the frame begins in the object. Bytes and PreviousBytes are the lengths of the two batches with their frames.
+	Position, Bytes, PreviousBytes int
+
+	term           uint64
+	span, checksum uint32 // the number of the batch's offsets, and its CRC
+}
+
+// End returns the offset after the batch.
+func (f *Frame) End() uint64 { return f.Offset + uint64(f.span) }
+
+// GlobalEnd returns the global offset after the batch.
+func (f *Frame) GlobalEnd() uint64 { return f.Global + uint64(f.span) }
+
+// BatchBytes returns the length of the batch without its frame.
+func (f *Frame) BatchBytes() int { return f.Bytes - tieredFrameBytes }
+
+// next returns the frame for a batch that follows f. The zero Frame precedes the first batch.
+func (f *Frame) next(b *TieredBatch) Frame {
+	return Frame{
+		Offset: b.Offset, Global: b.Global, PreviousEnd: f.End(), PreviousGlobalEnd: f.GlobalEnd(),
+		Position: f.Position + f.Bytes, Bytes: tieredFrameBytes + len(b.Body), PreviousBytes: f.Bytes,
+		term: b.Term, span: uint32(b.Reach().End - b.Offset), checksum: b.Checksum,
+	}
+}
+
+func (f *Frame) appendTo(dst []byte) []byte {
+	start, le := len(dst), binary.LittleEndian
+	for _, field := range []uint64{f.Offset, f.Global, f.term, f.PreviousEnd, f.PreviousGlobalEnd} {
+		dst = le.AppendUint64(dst, field)
+	}
+	for _, field := range []uint32{f.span, f.checksum, uint32(f.Bytes), uint32(f.PreviousBytes)} {
+		dst = le.AppendUint32(dst, field)
+	}
+	return le.AppendUint32(dst, crc32.Checksum(dst[start:], castagnoli))
+}
+
+// Extent has consecutive, verified batches of a tiered object: a block, or the result of [Tiered.ReadAround].
+type Extent struct {
+	Batches []TieredBatch
+
+	data     []byte
+	position int     // of data in the object
+	starts   []int32 // of the frames in data
+}
+
+// Bytes returns how many bytes were read for the extent.
+func (e *Extent) Bytes() int { return len(e.data) }
+
+// Frames returns the number of frames. It is one more than that of the batches if the extent also has the frame of the next batch.
+func (e *Extent) Frames() int { return len(e.starts) }
+
+// Frame returns the frame of batch i, which must be less than [Extent.Frames].
+func (e *Extent) Frame(i int) Frame { return e.decodeFrame(int(e.starts[i])) }
+
+func (e *Extent) decodeFrame(at int) Frame {
+	b, le := e.data[at:], binary.LittleEndian
+	return Frame{
+		Offset: le.Uint64(b), Global: le.Uint64(b[8:]), term: le.Uint64(b[16:]), PreviousEnd: le.Uint64(b[24:]), PreviousGlobalEnd: le.Uint64(b[32:]),
+		span: le.Uint32(b[40:]), checksum: le.Uint32(b[44:]), Bytes: int(le.Uint32(b[48:])), PreviousBytes: int(le.Uint32(b[52:])),
+		Position: e.position + at,
+	}
+}
+
+// verifyFrame returns the frame that begins at e.data[at], and whether it is valid.
+func (e *Extent) verifyFrame(at int) (f Frame, valid bool) {
+	const checked = tieredFrameBytes - crc32.Size
+	f = e.decodeFrame(at)
+	intact := crc32.Checksum(e.data[at:at+checked], castagnoli) == binary.LittleEndian.Uint32(e.data[at+checked:])
+	ordered := f.PreviousEnd <= f.Offset && f.Offset <= math.MaxInt64
+	return f, intact && ordered && f.Bytes > tieredFrameBytes
+}
+
+// parse adds the frames and batches from e.data[at] on, as far as they are complete. It reports whether all of them are valid.
+func (e *Extent) parse(at int) (valid bool) {
+	var previous Frame
+	for at+tieredFrameBytes <= len(e.data) {
+		f, valid := e.verifyFrame(at)
+		linked := f.PreviousEnd == previous.End() && f.PreviousGlobalEnd == previous.GlobalEnd() && f.PreviousBytes == previous.Bytes
+		if !valid || len(e.starts) > 0 && !linked {
+			return false
+		}
+		e.starts = append(e.starts, int32(at))
+		end := at + f.Bytes
+		if end > len(e.data) {
+			break
+		}
+		b := TieredBatch{batch.Framed{Offset: f.Offset, Term: f.term, Checksum: f.checksum, Body: e.data[at+tieredFrameBytes : end : end]}, f.Global}
+		if _, err := batch.ParseHeader(b.Body); err != nil || b.Reach().End != f.End() {
+			return false
+		}
+		e.Batches = append(e.Batches, b)
+		previous, at = f, end
+	}
+	return len(e.Batches) > 0
+}
+
+// ReadAround reads a frame that an earlier read has returned, with this many bytes before and after it, and returns the batches that
+// are complete in that range. There must be one. For example, with f.Bytes after it, the result has the batch of f and the next frame.
+// Errors: [ErrMissing], [ErrChanged].
+func (o *Tiered) ReadAround(ctx context.Context, b bucket.Bucket, f Frame, before, after int) (Extent, error) {
+	e := Extent{position: max(f.Position-before, 0)}
+	end := min(f.Position+tieredFrameBytes+after, int(o.Size-o.IndexBytes()))
+	err := o.readRange(ctx, b, int64(e.position), []int{end - e.position}, func(_ int, data []byte) error {
+		e.data = data
+		if !e.parseAround(f) {
+			return changed(o.Key(), fmt.Sprintf("a batch near offset %d is wrong", f.Offset))
+		}
+		return nil
+	})
+	return e, err
+}
+
+// parseAround is like parse, for data that contains a known frame, and that no checksum of a block covers.
+func (e *Extent) parseAround(known Frame) (valid bool) {
+	at := known.Position - e.position
+	f, valid := e.verifyFrame(at)
+	if f != known {
+		return false
+	}
+	for valid && f.PreviousBytes > 0 && f.PreviousBytes <= at {
+		at -= f.PreviousBytes
+		f, valid = e.verifyFrame(at)
+	}
+	if !e.parse(at) {
+		return false
+	}
+	for _, b := range e.Batches {
+		if batch.Checksum(b.Body) != b.Checksum {
+			return false
+		}
+	}
+	return true
+}
