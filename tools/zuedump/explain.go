@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"path/filepath"
 	"strings"
 
 	"github.com/zue-log/zue/storage"
@@ -88,6 +89,9 @@ func (d *dumper) explainDamage(x *inspect.DamageItem) explanation {
 	case errors.As(x.Err, &unreadable):
 		return explanation{"The operating system cannot read these bytes. The disk or the file system is failing.",
 			copyFirst + " " + disk + " " + replace}
+	case storage.IsCutFile(filepath.Base(x.Path)):
+		return explanation{"These bytes were cut from the end of the log. Either a crash interrupted their write, or the disk damaged them afterwards, so their records may have been acknowledged.",
+			"If a single byte is wrong, correct it in a copy of this file, and run zuedump --records on the copy. See docs/guides/cut-log.md."}
 	}
 	meaning := "Damaged: "
 	switch {
