@@ -465,6 +465,7 @@ func shortCertificate(t *testing.T, o *server.MemberOptions) {
 }
 
 func leaveCutFile(t *testing.T, o *server.MemberOptions) {
+	require.NoError(t, os.MkdirAll(o.Dir, 0o700))
 	require.NoError(t, os.WriteFile(filepath.Join(o.Dir, "cut-0-0123456789abcdef.saved"), nil, 0o600))
 }
 
