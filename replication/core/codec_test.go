@@ -160,7 +160,7 @@ func TestMessageFields(t *testing.T) {
 	}
 	require.Equal(t, 15, count(reflect.TypeFor[Message]()))
 	require.Equal(t, 7, count(reflect.TypeFor[Source]()))
-	require.Equal(t, 12, count(reflect.TypeFor[Report]())+count(reflect.TypeFor[Cleaned]())-2)
+	require.Equal(t, 13, count(reflect.TypeFor[Report]())+count(reflect.TypeFor[Cleaned]())-2)
 	require.Equal(t, 14, count(reflect.TypeFor[pb.Message]()))
 	require.Equal(t, 4, count(reflect.TypeFor[pb.Entry]()))
 	require.Equal(t, 5, count(reflect.TypeFor[pb.ConfState]()))
