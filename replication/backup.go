@@ -11,7 +11,6 @@ import (
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/internal/upload"
 	"github.com/zue-log/zue/replication/partition"
-	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/repository"
 )
 
@@ -61,7 +60,7 @@ func (n *Node) startBackup(ctx context.Context) {
 	n.claimsChanged = make(chan struct{}, 1)
 	n.shipping = make(chan struct{}, 1)
 	n.cache = partition.NewCache(partition.CacheOptions{
-		Bucket: repository.Either(append([]bucket.Bucket{n.opts.Backup.Bucket}, n.opts.Backup.Former...)...),
+		Bucket: repository.Either(n.opts.Backup.Buckets()...),
 		Bytes:  n.opts.MemoryBytes / 2, Logger: n.opts.Logger,
 	})
 	n.repeat(ctx, n.uploader.Period(), nil, func() { n.ship(ctx, false) })

@@ -154,6 +154,9 @@ func (in *instance) describeBucket(st *wire.Status) {
 	if o.Bucket == nil {
 		if len(tiered) > 0 || topics.AnyPolicy(func(p catalog.Policy) bool { return p.Tiering.Uploads }) {
 			st.Warnings = append(st.Warnings, "topics are tiered, but this node can neither read nor upload their older records: start it with --bucket")
+		} else if topics.BucketState().Used() && !in.member.opts.Server.NoBucket {
+			st.Warnings = append(st.Warnings, "the cluster has had a continuous backup, but this node was started without --bucket: "+
+				"add the flag again, or confirm the end of the backup with --bucket none")
 		}
 		return
 	}

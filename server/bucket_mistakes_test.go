@@ -170,3 +170,15 @@ func TestBucketInsideDataDirectory(t *testing.T) {
 	}
 	require.NoError(t, checkApart(dir, bucket.Dir{Path: dir + "-bucket"}))
 }
+
+func TestForgottenBucketFlag(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1, tierTo(t.TempDir())).nodes[0]
+	n.awaitBucket("a base backup", func(b *wire.BucketStatus) bool { return b.NewestBase > 0 })
+	for _, intended := range []bool{false, true} {
+		n.stop()
+		n.tune = func(o *MemberOptions) { o.Server.NoBucket = intended }
+		n.start()
+		require.Equal(t, !intended, strings.Contains(fmt.Sprint(n.Status().Warnings), "started without --bucket"))
+	}
+}

@@ -173,7 +173,11 @@ func (m *Member) moveAside(cause error) error {
 	case err != nil:
 		return refuse(fmt.Sprintf("it cannot tell whether another node has a copy (%v). If it has other nodes that work, move the files in %s away, and start the node again with --join or its cluster.conf", err, m.opts.Dir))
 	case held.member.Peer == 0, held.member.Alone, held.entries && !held.member.Member: // there is no other copy
-		return fmt.Errorf("%w; run \"zue-server salvage %s\" to keep all undamaged records", cause, m.opts.Dir)
+		advice := fmt.Sprintf("run \"zue-server salvage %s\" to keep all undamaged records", m.opts.Dir)
+		if m.opts.Backup.Bucket != nil {
+			advice = "restore from the bucket with \"zue-server restore\", or " + advice
+		}
+		return fmt.Errorf("%w; %s", cause, advice)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -163,6 +163,8 @@ type Options struct {
 	TransactionalIDRetention time.Duration
 	// MaxTransactionTimeout is the longest timeout that a transaction can have. Default: DefaultMaxTransactionTimeout.
 	MaxTransactionTimeout time.Duration
+	// NoBucket says that the node is meant to run without a bucket. Otherwise it warns if it has none, although its log has used one.
+	NoBucket bool
 	// ScrubInterval is the time between two scrubs. A scrub reads the whole log and logs damage, which a node of a
 	// cluster then repairs. Negative: no scrubs. Default: DefaultScrubInterval.
 	ScrubInterval time.Duration

@@ -384,7 +384,7 @@ func TestChangesOfAClusterCommands(t *testing.T) {
 	require.Equal(t, ok("{\"removed\":[3,4]}\n"), at(t, c.Nodes[1], "cluster remove", "3 4 --json"))
 	got := at(t, c.Nodes[1], "cluster transfer", "9")
 	require.Equal(t, result{exitFailed, "", "zue-client: transfer leadership via " + c.Nodes[0].Address() + ": change_refused: node 9 is no voter that is in sync\n" +
-		"hint: \"zue-client status\" shows the nodes\n"}, got)
+		"hint: \"zue-client status\" shows the nodes, and \"zue-client doctor\" their problems\n"}, got)
 
 	c.Hook(func(_ int, f wire.Frame) *wiretest.Action { // node 2 never becomes the leader
 		if f.Type == wire.TypeTransferRequest {

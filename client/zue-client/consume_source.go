@@ -10,6 +10,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -263,6 +264,9 @@ func (c *consumer) scanOnce(ctx context.Context, src *source, follow bool, waiti
 		}
 	}
 	if err := t.Err(); errors.Is(context.Cause(ctx), client.ErrStalled) && err != nil {
+		if refusal, responded := errors.AsType[*wire.Error](err); responded {
+			return fmt.Errorf("gave up after %s: %v", units.Duration(c.app.timeout), refusal)
+		}
 		return fmt.Errorf("%w: %v", client.ErrStalled, err) // not wrapped, because the user has not interrupted it
 	} else if err != nil {
 		return err

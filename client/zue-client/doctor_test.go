@@ -1,6 +1,7 @@
 package main
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -36,6 +37,11 @@ func TestExamine(t *testing.T) {
 		{func(sv *survey) {
 			sv.Nodes[0].Status.Limits = []wire.LimitStatus{{Name: "a"}, {Name: "b", Count: 1, SecondsAgo: 4000}, {Name: "c", Count: 3, SecondsAgo: 61.5, Problem: "it is tight"}}
 		}, false, "node 1: it is tight (limit c: 3 times since the start, last 1m1s ago)"},
+		{func(sv *survey) { sv.Nodes[2].Status.Host.Settings["retention-age"] = "1s" }, true, "--retention-age differs: 1s on node 3; not set on node 1, 2: use the same value on all nodes"},
+		{
+			func(sv *survey) { sv.Nodes[0].Status.Erasure.OldDirectories = []string{"/d/old/superseded-1"} }, false,
+			`node 1: /d/old/superseded-1 may have the only copy of acknowledged records: read them with "zue-server restore" before you delete it`,
+		},
 		{func(sv *survey) { sv.Nodes[2].Status.Version = "0.1.9" }, false, "the version differs: 0.1.9 on node 3; 0.2.0 on node 1, 2: install the same release on all nodes"},
 		{func(sv *survey) { sv.Nodes[2].Status.Host.Settings = map[string]string{"sync": "never"} }, false, "--sync differs: always on node 1, 2; never on node 3: use the same value on all nodes"},
 		{func(sv *survey) { sv.Nodes[2].Status.Host.Settings["quorum in cluster.conf"] = "3" }, false, "quorum in cluster.conf differs: 3 on node 3; not set on node 1, 2: use the same value on all nodes"},
@@ -112,4 +118,17 @@ func TestExamineBucket(t *testing.T) {
 	require.Empty(t, examine(wire.BucketStatus{Tier: wire.TierStatus{LagSeconds: 299, BacklogBytes: 1 << 30}}))
 	require.Equal(t, []health.Problem{{Text: "tiering has lagged for 5m, and 1.0 GiB wait on the disks: check the speed of the bucket and the network"}},
 		examine(wire.BucketStatus{Tier: wire.TierStatus{LagSeconds: 300, BacklogBytes: 1 << 30}}))
+}
+
+// A server with tiered records in a local directory has grown to three nodes, of which the new ones have empty directories at that path.
+func TestOnlyNodeWithTheBucketMustStay(t *testing.T) {
+	sv := fixed(func(*survey) {})
+	for i, n := range sv.Nodes {
+		n.Status.Bucket = &wire.BucketStatus{Uploading: i == 0, Differs: true, Tier: wire.TierStatus{Objects: 1}}
+	}
+	require.Contains(t, strings.Join(sv.Obstacles(1), ";"), "the only copy of the tiered records")
+	require.Empty(t, sv.OnlyAccessToBucket(2, 3))
+	sv.Nodes[1].Status.Bucket.Differs = false
+	require.Empty(t, sv.OnlyAccessToBucket(1))
+	require.NotEmpty(t, sv.OnlyAccessToBucket(1, 2))
 }

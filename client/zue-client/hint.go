@@ -173,7 +173,7 @@ var codeHints = map[wire.Code]string{
 	wire.CodeInsufficientISR:    "start more nodes, and try again; \"zue-client status\" shows which are up",
 	wire.CodeQuorumFailed:       hintCheckLog,
 	wire.CodeReplicationTimeout: hintCheckLog,
-	wire.CodeChangeRefused:      "\"zue-client status\" shows the nodes",
+	wire.CodeChangeRefused:      "\"zue-client status\" shows the nodes, and \"zue-client doctor\" their problems",
 	wire.CodeUnknownTopic:       "\"zue-client topic list\" shows all topics, and \"zue-client topic describe\" shows the partitions of one",
 	wire.CodeTopicExists:        "\"zue-client topic describe\" shows the topic",
 	wire.CodeTLSRequired:        "set --tls-ca to the file with the certificate of the server's authority",

@@ -178,6 +178,8 @@ func (a *app) checkNewcomer(ctx context.Context, sv *survey, n newcomer) (*clien
 	start := fmt.Sprintf("zue-server --join %d %s <data_dir>", n.node, port)
 	st, err := a.statusAt(ctx, n.address)
 	switch id := sv.anyStatus().Cluster.ID; {
+	case isCode(err, wire.CodeUnauthenticated): // not wrapped, because the usual hint about passwords would mislead
+		return nil, fmt.Errorf("the server at %s refuses this client (%v): with users, all nodes need the same --cluster-secret-file", n.address, err)
 	case errors.As(err, new(*client.OpError)):
 		return nil, fmt.Errorf("no server answers at %s: start it there with %s; it accepts connections from other machines only with --listen: %w", n.address, start, err)
 	case err != nil:
@@ -320,6 +322,9 @@ func (a *app) remove(ctx context.Context, s server, nodes []uint16) error {
 			left = sv.present(nodes)
 			if len(left) == 0 && !sv.Leader.Cluster.Changing {
 				return a.printRemoved(nodes, requested)
+			}
+			if reason := sv.OnlyAccessToBucket(left...); reason != "" && !requested {
+				return fmt.Errorf("no node was removed, because %s", reason)
 			}
 			if len(left) > 0 && !sv.Leader.Cluster.Changing {
 				err := a.withClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error { return c.Remove(ctx, left...) })

@@ -2,6 +2,7 @@ package health
 
 import (
 	"fmt"
+	"path"
 	"slices"
 	"strings"
 	"time"
@@ -31,11 +32,19 @@ func (c *Cluster) erasure() (found []Problem) {
 		}
 		for _, dir := range e.OldDirectories {
 			if !slices.ContainsFunc(n.Status.Warnings, func(w string) bool { return strings.Contains(w, dir) }) {
-				add("node %d: %s is a former data directory, and keeps records that were removed since: delete it", n.ID, dir)
+				add("node %d: %s", n.ID, oldDirectoryProblem(dir))
 			}
 		}
 	}
 	return found
+}
+
+// oldDirectoryProblem says what to do with a former log. Its name begins with the reason why it was replaced.
+func oldDirectoryProblem(dir string) string {
+	if strings.HasPrefix(path.Base(dir), "superseded-") {
+		return dir + ` may have the only copy of acknowledged records: read them with "zue-server restore" before you delete it`
+	}
+	return dir + " is a former data directory, and keeps records that were removed since: delete it when you have checked that no records are missing"
 }
 
 // delayCause returns why a node has missed a deadline, and what to do.

@@ -168,6 +168,9 @@ func (c *Cluster) Lagging() (found []Problem) {
 	return found
 }
 
+// deletingFlags decide what the leader deletes, so a wrong value on any node is one election away from a loss.
+var deletingFlags = []string{"--retention-age", "--retention-size", "--bucket-keep"}
+
 // differences returns what should be equal on all nodes, and is not.
 func (c *Cluster) differences() (found []Problem) {
 	differ := func(what, advice string, value func(*wire.Status) string) {
@@ -183,7 +186,7 @@ func (c *Cluster) differences() (found []Problem) {
 			for _, v := range slices.Sorted(maps.Keys(nodes)) {
 				parts = append(parts, fmt.Sprintf("%s on node %s", v, strings.Join(nodes[v], ", ")))
 			}
-			found = append(found, Problem{false, fmt.Sprintf("%s differs: %s: %s", what, strings.Join(parts, "; "), advice)})
+			found = append(found, Problem{slices.Contains(deletingFlags, what), fmt.Sprintf("%s differs: %s: %s", what, strings.Join(parts, "; "), advice)})
 		}
 	}
 	differ("the version", "install the same release on all nodes", func(st *wire.Status) string { return st.Version })

@@ -38,6 +38,9 @@ func (c *Cluster) Obstacles(node uint16) (reasons []string) {
 		no("no node leads")
 		return reasons
 	}
+	if reason := c.OnlyAccessToBucket(node); reason != "" {
+		no("%s", reason)
+	}
 	led := c.Leader.Cluster
 	for _, n := range c.Nodes {
 		if n.ID == node || n.Err != nil || !c.IsMember(n.ID) {

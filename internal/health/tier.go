@@ -2,6 +2,7 @@ package health
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/zue-log/zue/internal/units"
@@ -46,4 +47,31 @@ func tierWarning(b *wire.BucketStatus) string {
 	}
 	return fmt.Sprintf("the bucket %s lacks %s (%s): put them back, name their prefix in --former-bucket, or trim past them",
 		b.Location, units.Count(b.Tier.Missing, "tiered object"), b.Tier.Damage)
+}
+
+// OnlyAccessToBucket returns why the cluster would lose its tiered records together with some nodes, or "". That happens after a server
+// whose bucket is a local directory has grown into a cluster.
+func (c *Cluster) OnlyAccessToBucket(leaving ...uint16) string {
+	var last uint16 // a leaving node that sees tiered records
+	othersDiffer := false
+	for _, n := range c.Nodes {
+		if n.Status == nil {
+			continue
+		}
+		b, leaves := n.Status.Bucket, slices.Contains(leaving, n.ID)
+		// A leader without a refusal has found its claim, although it may report that the other nodes do not.
+		sees := b != nil && (!b.Differs || b.Uploading && !b.Refused)
+		switch {
+		case sees && !leaves:
+			return ""
+		case !leaves:
+			othersDiffer = true
+		case sees && b.Tier.Objects > 0:
+			last = n.ID
+		}
+	}
+	if last == 0 || !othersDiffer {
+		return ""
+	}
+	return fmt.Sprintf("node %d sees the bucket with the only copy of the tiered records, and the remaining nodes do not: give them the same bucket first", last)
 }

@@ -2,8 +2,11 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
+	"io/fs"
+	"os"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -34,6 +37,11 @@ and the credentials from the same places as the server: see docs/guides/provider
 			b, err := location.Open(cmd.Context(), args[0], true)
 			if err != nil {
 				return valueError{fmt.Errorf("<location>: %w", err)}
+			}
+			if dir, isDir := b.(bucket.Dir); isDir {
+				if _, err := os.Stat(dir.Path); errors.Is(err, fs.ErrNotExist) {
+					fmt.Fprintf(cmd.OutOrStdout(), "Warning: %s does not exist, so the check creates it. If it belongs on a share, is that mounted?\n", dir.Path)
+				}
 			}
 			return printBucketCheck(cmd.Context(), cmd.OutOrStdout(), b, fullBucketCheck)
 		},

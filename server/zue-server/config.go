@@ -152,7 +152,7 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.DurationVar(&c.member.Server.OffsetsRetention, "offsets-retention", server.DefaultOffsetsRetention, "keep the committed offsets of a consumer group without members this long")
 	f.DurationVar(&c.member.Server.TransactionalIDRetention, "transactional-id-retention", server.DefaultTransactionalIDRetention, "keep an unused transactional id this long")
 	f.DurationVar(&c.member.Server.MaxTransactionTimeout, "max-transaction-timeout", server.DefaultMaxTransactionTimeout, "refuse producers with a longer transaction.timeout.ms")
-	f.StringVar(&c.bucket, "bucket", "", "keep a continuous backup and tiered records at this `location`: s3://name/prefix, azblob://container/prefix or file:///directory")
+	f.StringVar(&c.bucket, "bucket", "", "keep a continuous backup and tiered records at this `location`: s3://name/prefix, azblob://container/prefix or file:///directory; none: end the backup")
 	f.StringSliceVar(&c.formerBuckets, "former-bucket", nil, "copy the tiered records that --bucket lacks from these `locations`")
 	c.member.Backup = replication.Backup{Interval: replication.DefaultBackupInterval, Keep: replication.DefaultBackupKeep}
 	f.Var((*longDuration)(&c.member.Backup.Interval), "bucket-interval", "each acknowledged record is in the bucket within this time")
@@ -402,6 +402,10 @@ func (c *config) readBucket(check checker, flags *pflag.FlagSet) (err error) {
 		check(c.bucket != "" || !flags.Changed(flag), flag, "needs --bucket")
 	}
 	if c.bucket == "" && !flags.Changed("bucket") {
+		return nil
+	}
+	if c.bucket == "none" {
+		c.member.Server.NoBucket = true
 		return nil
 	}
 	for _, former := range c.formerBuckets {

@@ -68,13 +68,18 @@ type Upload struct {
 	Entries *storage.Excerpt
 }
 
+// Key returns the key under which [WritePieces] stores the piece.
+func (u Upload) Key() string {
+	u.Before, u.Last, u.Size = u.Entries.Before.Index, u.Entries.Last, u.Entries.Size()
+	return u.Piece.Key()
+}
+
 // WritePieces stores consecutive pieces. It tries all of them, and returns the number of pieces before the first failed one, and its error.
 func WritePieces(ctx context.Context, b bucket.Bucket, uploads []Upload, t Transfer) (stored int, err error) {
 	errs, done := make([]error, len(uploads)), make([]bool, len(uploads))
 	err = t.each(ctx, len(uploads), func(ctx context.Context, i int) error {
-		p, entries := uploads[i].Piece, uploads[i].Entries
-		p.Before, p.Last, p.Size = entries.Before.Index, entries.Last, entries.Size()
-		errs[i] = t.put(ctx, b, p.Key(), p.Size, entries.Write)
+		entries := uploads[i].Entries
+		errs[i] = t.put(ctx, b, uploads[i].Key(), entries.Size(), entries.Write)
 		done[i] = errs[i] == nil
 		return nil
 	})

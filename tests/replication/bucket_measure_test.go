@@ -177,12 +177,12 @@ func TestRequestsToBucket(t *testing.T) {
 	seen := s3.Requests.Load() - before
 	total := float64(seen*int64(month/duration)) + 2*segments + surveys + scrubs
 	t.Logf("%d requests in %v; %.0f a month, with %.0f for bases and %.0f for surveys", seen, duration, total, 2*segments, surveys)
-	assert.Less(t, total, 800_000.0) // half of them are reads of claims and for the scrub, which cost a tenth of an upload
+	assert.Less(t, total, 1_150_000.0) // most are reads that check the bucket, which cost a tenth of an upload
 
 	<-time.After(time.Minute)
 	before = s3.Requests.Load()
 	<-time.After(time.Minute)
-	assert.LessOrEqual(t, s3.Requests.Load(), before+1, "an idle minute has one listing of the claims")
+	assert.LessOrEqual(t, s3.Requests.Load(), before+2, "an idle minute has one check of the claims and of the last piece")
 }
 
 // TestAgeOfUpload measures how long acknowledged records are not in the bucket, with 30 ms for each request, while leaders are killed

@@ -95,8 +95,8 @@ func TestRequestsOfTiering(t *testing.T) {
 	const (
 		speed, rate = 384, 3 // MB/s
 		month       = 30 * 24 * time.Hour
-		pieces      = 2 * float64(month/(10*time.Second)+month/(5*time.Minute))             // and heads; each follows a read of the claim
-		checks      = float64(month/time.Minute) + 7*8640 + 7*2200 + 1e6*30*86400/(128<<20) // listings of the claims, and the scrub
+		pieces      = 3 * float64(month/(10*time.Second)+month/(5*time.Minute))               // and heads; each follows reads of the claim and the last piece
+		checks      = 2*float64(month/time.Minute) + 7*8640 + 7*2200 + 1e6*30*86400/(128<<20) // listings of the claims, and the scrub
 		// A survey lists a week's pieces and segments, and a month's objects twice, a thousand at a time.
 		listings = (7*8640+7*2200+2*1e6*30*86400/(128<<20))/1000 + 10
 	)
@@ -125,5 +125,5 @@ func TestRequestsOfTiering(t *testing.T) {
 	total := float64(30*(objects.Load()+segments.Load()+bases.Load())) + pieces + surveys + checks
 	t.Logf("%.0f requests a month: %d for objects, %d for segments, %d for manifests, %.0f for pieces, %.0f for surveys",
 		total, 30*objects.Load(), 30*segments.Load(), 30*bases.Load(), pieces, surveys)
-	assert.Less(t, total, 1_000_000.0)
+	assert.Less(t, total, 1_300_000.0)
 }

@@ -28,13 +28,16 @@ var (
 	ErrWrongBucket = errors.New("it is not the bucket that this cluster has used, or the nodes see different buckets: check that it is mounted, " +
 		`and the same on all nodes; to move to it, name the old one in --former-bucket; if the old one is lost, run "zue-client cluster claim-bucket"`)
 	// ErrConflict is wrapped by the errors for a bucket that another history of the cluster uses. It lasts until [Uploader.Claim].
-	ErrConflict = errors.New("two servers use this prefix")
+	ErrConflict = errors.New("conflict")
 
-	errContested = fmt.Errorf("%w, because a copy of a data directory was started with the same --bucket; nothing is deleted: "+
+	errContested = fmt.Errorf("%w: two servers use this prefix, because a copy of a data directory was started with the same --bucket; nothing is deleted: "+
 		`stop the other server or give it a new prefix, and then run "zue-client cluster claim-bucket" on this one`, ErrConflict)
-	errSuperseded = fmt.Errorf("%w, or this disk was rolled back: the bucket has another history of this cluster; nothing is deleted: "+
+	errSuperseded = fmt.Errorf("%w: two servers use this prefix, or this disk was rolled back: the bucket has another history of this cluster, "+
+		"with records and changes of users that this server may not have; nothing is deleted: "+
 		`to keep the bucket's history, stop this server, and use the other one or "zue-server restore"; to keep this server's history, `+
 		`restart it with a new prefix in --bucket and this one in --former-bucket, and run "zue-client cluster claim-bucket"`, ErrConflict)
+	errUnresolved = fmt.Errorf("%w: two servers have used the previous prefix, and this one is empty: "+
+		`if it is the new prefix, run "zue-client cluster claim-bucket"; otherwise mount the bucket`, ErrConflict)
 
 	// conflictErrors has the error for each catalog.Conflict.
 	conflictErrors = []error{catalog.NoConflict: nil, catalog.Contested: errContested, catalog.Superseded: errSuperseded}
@@ -55,6 +58,9 @@ type claimListing struct {
 	// hasCurrent says that the bucket has the log's current claim. Both fields are false if the log has never used a bucket.
 	hasCurrent bool
 }
+
+// empty reports whether the bucket has no claims. It may then be a mount point, where nothing may be written.
+func (l *claimListing) empty() bool { return len(l.known)+len(l.unknown) == 0 }
 
 // err returns nil if the bucket belongs to this history, or to none.
 func (l *claimListing) err() error {
@@ -211,11 +217,10 @@ func (u *Uploader) saveConflict(ctx context.Context, t tenure, l claimListing, c
 	if errors.Is(cause, errSuperseded) {
 		s.Conflict = catalog.Superseded
 	}
-	empty := len(l.known)+len(l.unknown) == 0 // it may be a mount point, where nothing may be written
 	contesting := saved != catalog.NoConflict && slices.ContainsFunc(l.known, func(c repository.Claim) bool { return c.Serial > s.Current.Serial })
 	var err error
 	switch {
-	case !empty && !contesting:
+	case !l.empty() && !contesting:
 		forgetWriters(&s, l)
 		t.writer = u.o.Random() // the clone of a running machine knows this leader's id
 		_, err = u.writeClaim(ctx, t, &s)

@@ -115,7 +115,7 @@ func TestClone(t *testing.T) {
 
 			require.ErrorIs(t, clone.Claim(t.Context(), true), ErrConflict)
 			clone.moveToNewPrefix()
-			clone.requireRefusal(ErrConflict)
+			clone.requireRefusal(errUnresolved)
 			for _, s := range []*server{clone, original} {
 				require.NoError(t, s.Claim(t.Context(), false))
 				s.tierRecord()

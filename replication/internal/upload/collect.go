@@ -21,7 +21,7 @@ import (
 // sweep deletes the objects that no restore needs, and finds the live ones that the bucket lacks. It does so once after each survey.
 func (u *Uploader) sweep(ctx context.Context, p progress) error {
 	t := &u.tierer
-	if t.swept == p.surveys {
+	if t.swept == p.surveys && !u.missingHasChanged(ctx) {
 		return nil
 	}
 	listed, old, err := repository.ListTieredBefore(ctx, u.o.Bucket, p.window.since)
@@ -123,16 +123,43 @@ func (u *Uploader) findAbsentForRestores(listed repository.TieredSizes, first ui
 	}
 }
 
+// missingObject is a live object that no bucket has intact.
+type missingObject struct {
+	catalog.Object
+	err error
+}
+
+func (u *Uploader) isLive(o *catalog.Object) bool {
+	_, start, exists := u.o.Node.Catalog().Policy(o.Partition)
+	return exists && start < o.End
+}
+
+// missingHasChanged reports whether the operator has dealt with the missing object that the status names, for example by mounting the former
+// bucket. The warning should then end before the next survey. It looks once in checkIntervals.
+func (u *Uploader) missingHasChanged(ctx context.Context) bool {
+	t := &u.tierer
+	if len(t.missing) == 0 || u.o.Now()-t.missingCheckedAt < checkIntervals*u.o.Interval {
+		return false
+	}
+	t.missingCheckedAt = u.o.Now()
+	first := &t.missing[0]
+	if !u.isLive(&first.Object) {
+		return true
+	}
+	found, _ := repository.Exists(ctx, repository.Either(u.o.Buckets()...), first.Key()) // after an error, the next call looks again
+	return found && errors.Is(first.err, repository.ErrMissing)
+}
+
 // noteMissing reports an object that no bucket has, if readers need it.
 func (u *Uploader) noteMissing(o *catalog.Object, err error) {
-	if _, start, exists := u.o.Node.Catalog().Policy(o.Partition); !exists || o.End <= start {
+	if !u.isLive(o) {
 		return
 	}
 	err = fmt.Errorf("%s: %w", u.o.Node.Catalog().Describe(o), err)
 	if len(u.tierer.missing) == 0 {
 		u.o.Logger.Error("the bucket lacks tiered records", "bucket", u.o.Bucket.String(), "err", err)
 	}
-	u.tierer.missing = append(u.tierer.missing, err)
+	u.tierer.missing = append(u.tierer.missing, missingObject{*o, err})
 }
 
 // copyAbsent copies some objects from the former buckets, and reports whether others remain.

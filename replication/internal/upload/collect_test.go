@@ -86,3 +86,22 @@ func TestManyObjectsMustBeFull(t *testing.T) {
 	require.EqualValues(t, 2+2*9, s.tieredEnd(), "nine records fill an object")
 	require.Zero(t, s.Status().Tier.Lag)
 }
+
+func TestMissingObjectsAreCheckedAgain(t *testing.T) {
+	for _, trims := range []bool{false, true} {
+		s := startTiered(t)
+		former := s.bucket
+		s.moveToNewPrefix()
+		s.Ship(t.Context(), true)
+		mount := former.unmount()
+		s.settle()
+		require.Equal(t, 1, s.Status().Tier.Missing)
+		if trims {
+			s.trimAll()
+		} else {
+			mount()
+		}
+		s.settle()
+		require.Zero(t, s.Status().Tier.Missing)
+	}
+}

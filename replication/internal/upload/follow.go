@@ -63,8 +63,8 @@ func (u *Uploader) findClaim(ctx context.Context, s catalog.BucketState) (bool, 
 	return repository.Exists(ctx, u.o.Bucket, s.NewestObject.Key())
 }
 
-// isCurrent catches up with the leader, and reports whether a claim is still the current one.
+// isCurrent catches up with the leader, and reports whether this node still follows, and a claim is still the current one.
 func (u *Uploader) isCurrent(ctx context.Context, claim repository.Claim) bool {
 	_, err := u.o.Node.Barrier(ctx)
-	return err == nil && u.bucketState().Current == claim
+	return err == nil && u.o.Node.Term() == 0 && u.bucketState().Current == claim
 }

@@ -10,7 +10,6 @@ import (
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/storage"
-	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/repository"
 )
 
@@ -89,6 +88,8 @@ func (u *Uploader) resume(ctx context.Context) error {
 	switch {
 	case e.superseded:
 		return u.saveConflict(ctx, e.tenure, e.claims, errSuperseded)
+	case saved != nil && e.claims.empty():
+		return errUnresolved
 	case saved != nil || len(e.claims.unknown) > 0:
 		return u.saveConflict(ctx, e.tenure, e.claims, errContested)
 	case !e.claims.hasCurrent:
@@ -128,7 +129,7 @@ func (u *Uploader) findLost(ctx context.Context) (lost catalog.Objects, all int,
 	}
 	lost = slices.Concat(live...)
 	all = len(lost)
-	for _, b := range append([]bucket.Bucket{u.o.Bucket}, u.o.Former...) {
+	for _, b := range u.o.Buckets() {
 		if len(lost) == 0 {
 			break
 		}

@@ -1,6 +1,7 @@
 package upload
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -28,6 +29,7 @@ type shipper struct {
 	pacedUntil time.Duration // the upload in progress hurries from then on
 	head       storage.Place // that the last head of this term confirms
 	headTime   time.Duration // when it was written
+	lastPiece  string        // the key of the last uploaded piece; empty if there is none, or it is gone
 }
 
 // Ship uploads new entries if it is time to. flush makes it upload all committed entries and the head now, for a node that stops.
@@ -64,7 +66,7 @@ func (u *Uploader) attempt(ctx context.Context, flush bool) {
 		flush = true
 		err = u.resume(ctx)
 	case u.o.Now()-p.checkedAt >= checkIntervals*u.o.Interval:
-		err = u.checkClaims(ctx, p.tenure)
+		err = cmp.Or(u.checkClaims(ctx, p.tenure), u.checkLastPiece(ctx))
 	}
 	if err == nil {
 		err = u.ship(ctx, flush || u.shipper.failed)
@@ -137,6 +139,21 @@ func (u *Uploader) shipUpTo(ctx context.Context, end uint64) error {
 	return nil
 }
 
+// checkLastPiece asks for a survey if the last piece is gone. It may just have expired. But if a recent copy has replaced the bucket, or the
+// piece has gone to a mount point, the later pieces cannot be restored until there is a new base.
+func (u *Uploader) checkLastPiece(ctx context.Context) error {
+	s := &u.shipper
+	if s.lastPiece == "" {
+		return nil
+	}
+	found, err := repository.Exists(ctx, u.o.Bucket, s.lastPiece)
+	if err == nil && !found {
+		s.lastPiece = ""
+		u.update(func(p *progress) { p.wantedSurveys++ })
+	}
+	return err
+}
+
 // skip continues after index end, and asks for a new base.
 func (u *Uploader) skip(end uint64) error {
 	if u.o.Node.Term() != u.load().term {
@@ -159,6 +176,9 @@ func (u *Uploader) skip(end uint64) error {
 func (u *Uploader) shipRound(ctx context.Context, end uint64, count int) error {
 	p := u.load()
 	if err := u.checkCurrentClaim(ctx, p.tenure); err != nil {
+		return err
+	}
+	if err := u.checkLastPiece(ctx); err != nil {
 		return err
 	}
 	pace := func(bytes int) { // a burst would delay appends, but the interval comes first
@@ -196,6 +216,7 @@ func (u *Uploader) shipRound(ctx context.Context, end uint64, count int) error {
 		u.stored.Add(piece.Entries.Size())
 	}
 	if stored > 0 {
+		u.shipper.lastPiece = uploads[stored-1].Key()
 		u.update(func(p *progress) {
 			p.next = uploads[stored-1].Entries.Last
 			if p.gap == 0 && p.next.Index > p.confirmed.Index {

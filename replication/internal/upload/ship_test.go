@@ -1,6 +1,7 @@
 package upload
 
 import (
+	"maps"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -43,4 +44,24 @@ func TestStoredSizeFollowsUploads(t *testing.T) {
 	s.trimAll()
 	s.run(10 * day)
 	require.InEpsilon(t, s.contents().Size(), s.Status().Stored, 0.02)
+}
+
+// The copy has the current claim, because no records were tiered since it was made.
+func TestBucketReplacedByRecentCopy(t *testing.T) {
+	for _, idle := range []bool{false, true} {
+		s := startTiered(t)
+		recent := maps.Clone(s.bucket.objects)
+		s.o.Tier.ManyObjects = 1 // so that no further records are tiered
+		s.appendRecord()
+		s.settle()
+		s.bucket.objects = recent
+		if !idle {
+			s.appendRecord()
+			s.Ship(t.Context(), true)
+		}
+		s.settle()
+		plan, err := s.contents().Plan(repository.Point{})
+		require.NoError(t, err)
+		require.Equal(t, s.log.LastPlace(), plan.End)
+	}
 }

@@ -69,15 +69,16 @@ type TierStatus struct {
 // tierer is the state of [Uploader.Tier].
 type tierer struct {
 	tenure
-	round    round
-	backlogs map[uint32]*backlog // by partition
-	turns    uint64              // number of uploads that have begun
-	swept    uint64              // progress.surveys at the last sweep
-	listed   bool
-	absent   []catalog.Object // that the last sweep has not found in the bucket, and that a former one may have
-	missing  []error          // for the other objects that it has not found
-	retry    [kindsOfWork]time.Duration
-	markers  repository.DamageMarkers // at the last sweep
+	round            round
+	backlogs         map[uint32]*backlog // by partition
+	turns            uint64              // number of uploads that have begun
+	swept            uint64              // progress.surveys at the last sweep
+	listed           bool
+	absent           []catalog.Object // that the last sweep has not found in the bucket, and that a former one may have
+	missing          []missingObject  // for the other objects that it has not found
+	retry            [kindsOfWork]time.Duration
+	markers          repository.DamageMarkers // at the last sweep
+	missingCheckedAt time.Duration            // see missingHasChanged
 
 	// shared says that a majority has seen a claim of this term. The leader has waited for awaitedClaim since awaitedSince.
 	shared       bool
@@ -137,7 +138,7 @@ func (u *Uploader) describeTier() {
 	t := &u.tierer
 	st := TierStatus{Listed: t.listed, Copying: len(t.absent), Missing: len(t.missing)}
 	if len(t.missing) > 0 {
-		st.Damage = t.missing[0]
+		st.Damage = t.missing[0].err
 	}
 	var oldest *time.Duration
 	for _, b := range t.backlogs {

@@ -52,6 +52,9 @@ type Config struct {
 	Former []bucket.Bucket
 }
 
+// Buckets returns Bucket and the former ones, in the order in which readers look for an object.
+func (c Config) Buckets() []bucket.Bucket { return append([]bucket.Bucket{c.Bucket}, c.Former...) }
+
 // Node has the methods of replication.Node that an uploader needs.
 type Node interface {
 	Term() uint64
@@ -237,7 +240,9 @@ func (u *Uploader) Status() Status {
 	if u.o.Node.Term() == 0 {
 		return Status{Sent: st.Sent, Scrubbed: st.Scrubbed, Failures: st.Failures, FollowerErr: followerErr}
 	}
-	err = cmp.Or(conflictErrors[u.bucketState().Conflict], err) // also while the bucket is down
+	if !isRefusal(err) { // a saved conflict also shows while the bucket is down
+		err = cmp.Or(conflictErrors[u.bucketState().Conflict], err)
+	}
 	st.Leading, st.Confirmed, st.NeedsBase, st.Err = true, p.confirmed, p.gap != 0, err
 	st.Refused, st.Tier = isRefusal(err), p.tier
 	if p.tierDue != nil {
