@@ -523,7 +523,9 @@ func (c *Catalog) commitControl(op *control) {
 		*start = max(*start, s.Offset)
 	}
 	for _, o := range op.objects {
-		c.tier.record(o, c.applied.complete)
+		if !c.hasExpired(&o) { // a checkpoint can repeat an object that a sweep has just forgotten
+			c.tier.record(o, c.applied.complete)
+		}
 	}
 	if op.sweep != nil {
 		c.sweep(op.index, *op.sweep)

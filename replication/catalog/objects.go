@@ -101,6 +101,14 @@ func (c *Catalog) liveObjects(partition uint32) Objects {
 	return slices.Clip(l.From(*c.topics.start(partition)))
 }
 
+// hasExpired reports whether the catalog knows that an object is not live. The caller holds c.mu.
+func (c *Catalog) hasExpired(o *Object) bool {
+	if !c.applied.complete {
+		return false
+	}
+	return c.topics.get(o.Partition, applied) == nil || o.End <= *c.topics.start(o.Partition)
+}
+
 // hasObjects reports whether any of the partitions has a live object.
 func (c *Catalog) hasObjects(partitions []uint32) bool {
 	return slices.ContainsFunc(partitions, func(n uint32) bool { return len(c.liveObjects(n)) > 0 })

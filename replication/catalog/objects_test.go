@@ -182,6 +182,23 @@ func TestCheckpointBetweenObjects(t *testing.T) {
 	}
 }
 
+// Otherwise the object would come back without its stamp on some nodes, and the leader would append no sweep that forgets it there.
+func TestCheckpointDoesNotReviveForgottenObject(t *testing.T) {
+	c := tieredCatalog(t)
+	c.Commit(proposeObject(t, c, 1, 0, 3).Index)
+	applyControl(t, c, EncodeStarts([]Start{{1, 3}}))
+	applyControl(t, c, EncodeSweep(0))
+	for first, last := true, false; !last; first = false {
+		var body []byte
+		body, last = c.Part(first, 1000)
+		applyControl(t, c, body)
+		if first {
+			applyControl(t, c, EncodeSweep(c.Next()-1))
+		}
+		require.Zero(t, c.ObjectCount())
+	}
+}
+
 // A node refuses reads until it knows the objects on which the cleaning of its files has relied.
 func TestLacksObjects(t *testing.T) {
 	c := tieredCatalog(t)
