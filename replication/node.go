@@ -380,6 +380,7 @@ func (n *Node) takeInputs(c *core.Core) {
 // each. It may wait for the disk, because it sends no heartbeats.
 func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 	out := c.Ready()
+	n.logConflicts(&out)
 	for n.gathering.solo && (n.gathering.unsynced || !streams) && n.writer.unfinished == 0 && len(out.Writes) > 0 {
 		for _, w := range out.Writes {
 			if c.Err() == nil {
@@ -478,6 +479,17 @@ func (n *Node) finishRepair(c *core.Core, r *core.Repair) {
 	c.Repaired(r)
 	if err := r.Err(); err != nil && r.Copies() {
 		n.opts.Logger.Warn("cannot write entries of another node", "err", err)
+	}
+}
+
+// logConflicts logs where a leader's entries differ from those of this node.
+func (n *Node) logConflicts(out *core.Output) {
+	for _, t := range out.Truncations {
+		n.opts.Logger.Info("the leader replaces entries that this node did not know to be committed", "from_offset", t.From, "end_offset", t.End)
+	}
+	if out.Diverged != nil {
+		n.opts.Logger.Warn("ignoring a leader with another history: keep this node's data directory, which may have the only copy of "+
+			"acknowledged records, and start all other nodes", "err", out.Diverged)
 	}
 }
 

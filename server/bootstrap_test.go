@@ -335,3 +335,43 @@ func TestWipedNodeRejoinsWhateverItsBucketSays(t *testing.T) {
 		n.start() // although its bucket may never have worked
 	}
 }
+
+func TestNodeWithTheOnlyCopyRefusesAndKeepsIt(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3)
+	c.whole(0)
+	c.leader().dial().append("on all nodes")
+	c.whole(1)
+	stopNodes(c.nodes...)
+	keeper, rolledBack, snapshot := c.nodes[0], c.nodes[1], t.TempDir()
+	require.NoError(t, os.CopyFS(snapshot, os.DirFS(rolledBack.dir)))
+	startNodes(keeper, rolledBack)
+	c.eventually("a ready node", keeper.Ready)
+	offset := c.leader().dial().append("the only copy")
+	c.eventually("a node that knows of the commit", func() error {
+		if committed := keeper.Status().CommittedOffset; committed <= offset {
+			return fmt.Errorf("committed offset %d", committed)
+		}
+		return nil
+	})
+	stopNodes(keeper, rolledBack)
+
+	rolledBack.dir = snapshot
+	startNodes(c.nodes[1:]...)
+	c.eventually("a ready node", rolledBack.Ready)
+	c.leader().dial().append("another history")
+	keeper.start()
+	keeper.requireSuperseded()
+	require.ErrorContains(t, cluster.CheckSuperseded(keeper.dir), "the only copy of acknowledged records, from global offset")
+
+	old := keeper.rejoin()
+	c.whole(2)
+	require.Equal(t, "another history", keeper.dial().value(offset))
+	src, err := rebuild.Open(t.Context(), old, rebuild.Options{Copy: true})
+	require.NoError(t, err)
+	defer src.Close()
+	restored := t.TempDir()
+	_, err = src.Install(t.Context(), restored)
+	require.NoError(t, err)
+	require.Equal(t, "the only copy", newServers(t, restored, 1).nodes[0].dial().value(offset))
+}

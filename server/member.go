@@ -234,6 +234,10 @@ func (m *Member) await(in *instance) (*instance, error) {
 		case refusal := <-in.cluster.Superseded():
 			return nil, errors.Join(refusal, in.abort(func() {}))
 		case <-failed:
+			if diverged, ok := errors.AsType[*core.DivergedError](in.node.Err()); ok {
+				refusal := in.cluster.RefuseDiverged(diverged)
+				return nil, errors.Join(refusal, in.abort(func() {}))
+			}
 			if !in.cluster.Alone() {
 				return m.restart(in)
 			}

@@ -463,7 +463,9 @@ func (l *Log) release() error {
 	}
 	if l.state != nil && l.state.file != nil {
 		l.state.mu.Lock()
+		l.state.hintMu.Lock()
 		err = errors.Join(err, l.state.file.Close())
+		l.state.hintMu.Unlock()
 		l.state.mu.Unlock()
 	}
 	if l.lock != nil {

@@ -39,6 +39,9 @@ func (s State) clone() State {
 // stateFile is the file that has two copies of the state, and the durable mark. The mark may be lost: without it,
 // recovery recognises less damage.
 type stateFile struct {
+	recoveredHint Hint       // does not change after Open
+	hintMu        sync.Mutex // keeps file open for SaveHint, which must not wait for the syncs under mu
+
 	mu   sync.Mutex // guards the fields below
 	file vfs.File
 	path string
@@ -92,6 +95,7 @@ func (sf *stateFile) read(repair bool) error {
 		return &CorruptionError{Path: sf.path, Reason: "both copies of the state are damaged"}
 	}
 	sf.now, sf.mark, sf.maxMark = s.State, s.Mark, math.MaxUint64
+	sf.recoveredHint = s.Hint
 	if !repair {
 		return nil
 	}

@@ -34,6 +34,9 @@ type Core struct {
 	incomplete bool   // the log lacks committed entries: see startIncomplete
 	saved      saved
 
+	knownCommit knownCommit
+	dispute     *dispute // nil: none
+
 	appends      appends
 	barriers     barriers
 	catalog      *catalog.Catalog
@@ -87,6 +90,10 @@ type Output struct {
 	Repairs []*Repair
 	// Outcomes has the repairs that have ended, for the node's log of events.
 	Outcomes []Outcome
+	// Truncations has the uncommitted entries that Writes remove, for the node's log of events.
+	Truncations []Truncation
+	// Diverged is set when the node begins to ignore a leader. If that node continues to lead, the core fails with this error.
+	Diverged *DivergedError
 	// Replaced is the index from which on the log must be compacted again, or 0. The cleaner must know it before the repairs
 	// begin.
 	Replaced uint64
@@ -134,6 +141,7 @@ func New(cfg Config) (*Core, error) {
 		c.st.list.nodes = []Node{{ID: cfg.Self}} // the log was made from the files of another one
 	}
 	c.nodesChanged = true
+	c.recoverKnownCommit()
 	if err := c.startCatalog(); err != nil {
 		return nil, err
 	}
@@ -154,7 +162,7 @@ func New(cfg Config) (*Core, error) {
 }
 
 // Err returns why the core has failed, or nil. The core fails if the log fails, if raft needs an entry that is damaged,
-// or if raft detects an inconsistency. A failed core ignores all calls.
+// if raft detects an inconsistency, or with a [*DivergedError]. A failed core ignores all calls.
 func (c *Core) Err() error { return c.err }
 
 func (c *Core) fail(err error) {
@@ -258,6 +266,9 @@ func (c *Core) Step(m *Message) error {
 	}
 	switch m.Kind {
 	case KindRaft:
+		if c.disputes(m.Raft) {
+			return nil
+		}
 		return c.stepRaft(m.Raft)
 	case KindJoin:
 		c.addLearner(m.Peer)

@@ -195,9 +195,11 @@ func (c *Core) appendEntry(w *Write, e *pb.Entry) error {
 		return err
 	}
 	if s.Index <= c.tail.last.Index {
+		end := c.tail.last.Offset
 		if err := c.tail.truncate(s.Index); err != nil {
 			return err
 		}
+		c.out.Truncations = append(c.out.Truncations, Truncation{From: c.tail.last.Offset, End: end})
 		w.truncate = true
 		c.membership.pending = min(c.membership.pending, s.Index-1)
 	}
@@ -294,6 +296,7 @@ func (c *Core) deliverResponses(w *Write) {
 // apply applies committed entries: it makes them visible to readers, and changes the membership.
 func (c *Core) apply(m *pb.Message) {
 	entries := m.GetEntries()
+	c.noteCommit(entries[len(entries)-1])
 	for _, e := range entries {
 		var err error
 		if list := listIn(e); list != nil {
@@ -374,6 +377,7 @@ func (c *Core) send(m *pb.Message) {
 		m = addRecipient(m)
 		c.membership.peer(PeerID(m.GetTo())).snapshot = c.ticks
 	}
+	c.addHashChain(m)
 	to := PeerID(m.GetTo())
 	if to.Node() == c.cfg.Self {
 		return // to a former incarnation of this node

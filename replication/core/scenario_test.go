@@ -80,6 +80,7 @@ type testNode struct {
 	joins    bool // core.Config.Join
 
 	mayBootstrap func() bool // core.Config.MayBootstrap
+	truncations  []core.Truncation
 }
 
 func (s *cluster) printf(format string, args ...any) { fmt.Fprintf(&s.out, format, args...) }
@@ -248,6 +249,7 @@ func (n *testNode) settle() (busy bool) {
 			n.cleaner.Replaced(out.Replaced)
 		}
 		n.outcomes = append(n.outcomes, out.Outcomes...)
+		n.truncations = append(n.truncations, out.Truncations...)
 		for _, r := range out.Repairs {
 			r.Do(n.log)
 			n.core.Repaired(r)

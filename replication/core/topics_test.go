@@ -57,7 +57,7 @@ func (n *testNode) create(names ...string) {
 func (s *cluster) leader() *testNode {
 	s.t.Helper()
 	for _, n := range s.nodes {
-		if n.core.Status().Role == core.RoleLeader {
+		if n.core != nil && n.core.Status().Role == core.RoleLeader {
 			return n
 		}
 	}

@@ -260,6 +260,9 @@ func (n *node) tickCore() {
 // handleReady carries out what the core requests, and checks the node.
 func (n *node) handleReady() {
 	out := n.core.Ready()
+	if out.Diverged != nil {
+		n.violated("node %d refuses a legal leader: %v", n.id, out.Diverged)
+	}
 	if out.Nodes != nil {
 		n.known = out.Nodes
 	}

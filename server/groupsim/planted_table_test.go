@@ -130,6 +130,8 @@ var plantedBugs = []plantedBug{
 	{name: "stale partition index", test: "storage.TestPartitions", violation: "locate offset .* corrupt"},
 	{name: "cut bytes not saved", test: "storage.TestCutBytesAreSavedFirst", violation: "the cut entry is in no file"},
 	{name: "recovery not synced", test: "storage.TestFailedSyncIsFinal", violation: "is not in the log"},
+	{name: "divergence not noticed", test: "replication/core.TestOnlyCopySurvivesRollback", violation: "the node has not refused"},
+	{name: "commit forgotten at kill", test: "replication/core.TestOnlyCopySurvivesRollback", violation: "the node has not refused"},
 	{name: "loss not noticed", test: "replication/core.TestHeartbeatRevealsLostEntries", violation: "instead of joining again"},
 	{name: "bootstrap despite the bucket", test: "replication/core.TestBootstrapNeedsPermissionOfEachNode", violation: "a new cluster has started"},
 	{name: "unfinished copy", test: "replication/core.TestInterruptedCopy", violation: `actual *: "joining"`},

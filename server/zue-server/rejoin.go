@@ -11,7 +11,8 @@ import (
 
 func rejoinCommand() *cobra.Command {
 	cmd, _ := dirCommand("rejoin <data_dir>", "Return a server to the cluster whose log it has lost",
-		`rejoin is for a server that refuses to start because its address belongs to a member of an earlier cluster.
+		`rejoin is for a server that refuses to start because its address belongs to a member of an earlier cluster,
+or because its cluster has continued without records that the server knows to be committed.
 At its next start, the server joins that cluster and copies its records.
 
 The server's present log is kept in <data_dir>/old.`, "  zue-server rejoin /var/lib/zue", []string{"data_dir"}, (*rebuilder).rejoin)

@@ -25,10 +25,20 @@ type Refusal struct {
 	WitnessAddress string      `json:"witness_address"`
 	// RolledBack says that the log is an old copy from that cluster. Otherwise it belongs to a new cluster.
 	RolledBack bool `json:"rolled_back"`
+	// DivergedAt is set if the cause is neither: Witness leads without committed entries of this log. It is the global offset
+	// at which the node has noticed that.
+	DivergedAt *uint64 `json:"diverged_at,omitempty"`
 }
 
 // explain returns the error for an operator.
 func (r *Refusal) explain(dir string) error {
+	if r.DivergedAt != nil {
+		return fmt.Errorf("%w: the log may have the only copy of acknowledged records, from global offset %d or earlier, so do not delete it. "+
+			"Node %d leads the cluster without them, probably because a node's disk was rolled back. "+
+			"To read the records, run \"zue-server restore %s <new_data_dir>\", and start a separate server there. "+
+			"To return this node to the cluster, run \"zue-server rejoin %s\", which keeps the present log in a subdirectory, and start the server again",
+			ErrSuperseded, *r.DivergedAt, r.Witness, dir, dir)
+	}
 	cause := "this server has started a new cluster in an empty directory"
 	alternative := fmt.Sprintf("If the new cluster is intended, run \"zue-server stay-separate %s\"", dir)
 	if r.RolledBack {
@@ -106,6 +116,12 @@ func (c *Cluster) judge(hello wire.PeerHello) error {
 		return fmt.Errorf("node %d has lost this cluster's log, and stops: run \"zue-server rejoin\" on its machine", hello.To)
 	}
 	return nil
+}
+
+// RefuseDiverged saves the refusal of a node that has failed with cause, and returns the error for an operator.
+func (c *Cluster) RefuseDiverged(cause *core.DivergedError) error {
+	c.refuse(&Refusal{Cluster: cause.Cluster, Node: c.o.Self, Witness: cause.Leader.Node(), DivergedAt: &cause.Offset})
+	return <-c.witness.superseded
 }
 
 // refuse saves a refusal, and tells the server to stop even if that fails.

@@ -7,6 +7,8 @@ import (
 	"io"
 	"io/fs"
 
+	"github.com/cespare/xxhash/v2"
+
 	"github.com/zue-log/zue/storage/vfs"
 )
 
@@ -17,6 +19,9 @@ const (
 	StateSlot       = 4096 // distance between the two copies of the state
 	MarkAt          = 2 * StateSlot
 	MarkSize        = 24
+	HintAt          = MarkAt + 64 // shares the page of the durable mark, because both may be lost
+	HintWords       = 5
+	hintSize        = 8 + 8*HintWords
 	StateFileSize   = MarkAt + 512
 	MaxStateBytes   = StateSlot - stateHeaderSize
 )
@@ -131,12 +136,35 @@ func parseMark(b []byte) (uint64, error) {
 	return m.Mark, nil
 }
 
+// EncodeHint returns the user's hint as it is stored in the file.
+func EncodeHint(hint [HintWords]uint64) []byte {
+	b := make([]byte, 8, hintSize)
+	for _, word := range hint {
+		b = le.AppendUint64(b, word)
+	}
+	le.PutUint64(b, xxhash.Sum64(b[8:]))
+	return b
+}
+
+// parseHint decodes the user's hint, or returns zeros if it is not valid.
+func parseHint(b []byte) (hint [HintWords]uint64) {
+	if le.Uint64(b) != xxhash.Sum64(b[8:]) {
+		return hint
+	}
+	for i := range hint {
+		hint[i] = le.Uint64(b[8+8*i:])
+	}
+	return hint
+}
+
 // StateFile is the content of a state file.
 type StateFile struct {
 	State            // the newer valid copy
 	Copies  [2]error // why a copy is invalid; nil if it is valid
 	Mark    uint64   // the durable mark; 0: unknown
 	MarkErr error    // why Mark is invalid
+
+	Hint [HintWords]uint64 // zero: unknown
 }
 
 // ReadState reads the state file at path. If the file does not exist, it returns the zero StateFile. It returns an
@@ -167,6 +195,7 @@ func ParseState(f io.ReaderAt) (s StateFile, err error) {
 		}
 	}
 	s.Mark, s.MarkErr = parseMark(read(MarkAt, MarkSize))
+	s.Hint = parseHint(read(HintAt, hintSize))
 	return s, err
 }
 

@@ -1,0 +1,31 @@
+package storage
+
+import (
+	"fmt"
+
+	"github.com/zue-log/zue/storage/internal/layout"
+)
+
+// Hint is a small value that the log's user can save far more often than its [State], because saving it needs no sync.
+// Replication stores its newest committed entry here.
+type Hint = [layout.HintWords]uint64
+
+// RecoveredHint returns the hint that [Open] has found. It is zero if none was saved, or if it is damaged.
+func (l *Log) RecoveredHint() Hint { return l.state.recoveredHint }
+
+// SaveHint writes h to the state file, without a sync. The hint survives kill -9 at once, and a power failure after the next
+// [Log.SetState] at the latest. It may also survive entries that were appended before it. After an error, the log remains usable.
+func (l *Log) SaveHint(h Hint) error {
+	l.state.hintMu.Lock()
+	defer l.state.hintMu.Unlock()
+	if l.done.Load() {
+		return ErrClosed
+	}
+	if l.opts.ReadOnly {
+		return ErrReadOnly
+	}
+	if _, err := l.state.file.WriteAt(layout.EncodeHint(h), layout.HintAt); err != nil {
+		return fmt.Errorf("save the hint: %w", err)
+	}
+	return nil
+}
