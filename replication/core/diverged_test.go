@@ -94,11 +94,14 @@ func TestOnlyCopySurvivesRollback(t *testing.T) {
 			one := s.nodes[0]
 			one.boot()
 			returned := one.core
-			if len(r.elections) > 1 { // node 1 wins an election, but must not stop the other two
-				s.intercept = func(m *core.Message) bool { return m.From != 1 && m.Raft.GetType() == pb.MsgPreVote }
-				s.tick(nil, 60)
-				s.intercept = nil
+			onlyFirstCampaigns, messages := len(r.elections) > 1, 0 // node 1 then wins, but must not stop the other two
+			s.intercept = func(m *core.Message) bool {
+				messages++
+				require.Less(t, messages, 10_000, "the node has not refused, and rejects the leader's entries forever")
+				return onlyFirstCampaigns && m.From != 1 && m.Raft.GetType() == pb.MsgPreVote
 			}
+			s.tick(nil, 60)
+			onlyFirstCampaigns = false
 			s.tick(nil, 100)
 			var diverged *core.DivergedError
 			require.ErrorAs(t, returned.Err(), &diverged, "the node has not refused")
