@@ -312,8 +312,14 @@ func (n *node) checkNode() {
 	if s.Committed < n.checked && s.Committed != 0 && n.checked > n.log.FirstPlace().Index {
 		n.violated("node %d: the committed index went back from %d to %d", n.id, n.checked, s.Committed)
 	}
+	checked := s.Committed
 	for i := max(n.checked, n.log.FirstPlace().Index) + 1; i <= s.Committed; i++ {
 		p, err := n.log.PlaceAfter(i)
+		if _, known := n.places[i]; err != nil && known && n.damaged {
+			// It is compared after its repair. The model must see the later entries now, because they may be cleaned by then.
+			checked = min(checked, i-1)
+			continue
+		}
 		if err != nil {
 			if n.damaged || n.fault.powerOff {
 				return
@@ -328,7 +334,7 @@ func (n *node) checkNode() {
 			return // the entry is checked when another node shows it, or when it has been repaired
 		}
 	}
-	n.checked = max(n.checked, s.Committed)
+	n.checked = max(n.checked, checked)
 }
 
 // checkMembers checks that only nodes in the list are members, and that their number is odd if it always can be.

@@ -53,13 +53,3 @@ func NewBridge(t testing.TB, name, address string) {
 	Command(t, "ip", "address", "add", address, "dev", name)
 	Command(t, "ip", "link", "set", name, "up")
 }
-
-// Command runs a program that must succeed, and returns its standard output.
-func Command(t testing.TB, name string, args ...string) string {
-	t.Helper()
-	cmd := exec.Command(name, args...)
-	cmd.Stderr = new(Output)
-	out, err := cmd.Output()
-	require.NoError(t, err, "%s %v: %s%s", name, args, out, cmd.Stderr)
-	return string(out)
-}

@@ -12,6 +12,8 @@ import (
 	"slices"
 	"sync"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 // Server and Client are the paths of the programs. Main sets them.
@@ -97,4 +99,14 @@ func (o *Output) String() string {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.b.String()
+}
+
+// Command runs a program that must succeed, and returns its standard output.
+func Command(t testing.TB, name string, args ...string) string {
+	t.Helper()
+	cmd := exec.Command(name, args...)
+	cmd.Stderr = new(Output)
+	out, err := cmd.Output()
+	require.NoError(t, err, "%s %v: %s%s", name, args, out, cmd.Stderr)
+	return string(out)
 }
