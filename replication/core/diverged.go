@@ -102,7 +102,10 @@ func (c *Core) disputes(m *pb.Message) bool {
 		}
 		return true
 	}
-	if !current || planted.Bug("divergence not noticed") {
+	if planted.Bug("divergence not noticed") {
+		return false
+	}
+	if !current {
 		return false
 	}
 	index := c.contradictedIndex(m)

@@ -162,7 +162,7 @@ func TestLevelKeepsOldLearnersFromVoting(t *testing.T) {
 func TestLevelUnknown(t *testing.T) {
 	for name, change := range map[string]func(*pb.Message){
 		"format level 3, but this program knows only levels up to 2": func(m *pb.Message) { m.Entries[0].Data[core.EnvelopeBytes+1] = 3 },
-		"control entry of unknown type 0x1a":                         func(m *pb.Message) { m.Entries[0].Data[core.EnvelopeBytes] = 0x1a },
+		"control entry of unknown type 0x7f":                         func(m *pb.Message) { m.Entries[0].Data[core.EnvelopeBytes] = 0x7f },
 		"control entry of unknown type 0x05":                         func(m *pb.Message) { m.Entries[0].Data[core.EnvelopeBytes] = 0x05 },
 		"the leader's log has format level 3": func(m *pb.Message) {
 			m.Type, m.Entries, m.Snapshot = pb.MsgSnap.Enum(), nil, &pb.Snapshot{Data: []byte{3}}

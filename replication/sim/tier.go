@@ -241,8 +241,8 @@ func (n *node) checkObjects() {
 	}
 }
 
-// batchOverhead is more than a log or an object needs for a batch, in addition to its body.
-const batchOverhead = 100
+// batchOverhead is the most that a log or an object needs for a batch, in addition to its body: a frame, a row of the index, and its end.
+const batchOverhead = 60 + 44 + 5
 
 // keepsBytes reports whether the records from an offset on can count as this many bytes.
 func (p *partition) keepsBytes(from uint64, bytes int64) bool {

@@ -106,7 +106,7 @@ func (u *Uploader) listClaims(ctx context.Context, t tenure) (claimListing, erro
 	return l, nil
 }
 
-// checkClaims returns an error unless the bucket still belongs to this history. Then all work stops until Ship has resumed it.
+// checkClaims returns an error unless the bucket still belongs to this history. After a refusal, all work stops until Ship resumes it.
 func (u *Uploader) checkClaims(ctx context.Context, t tenure) error {
 	l, err := u.listClaims(ctx, t)
 	if err != nil {
