@@ -56,9 +56,9 @@ func (n *node) checkTestimonies() {
 // startByMistake runs the node as a single server with each wrong disk, until the members have connected.
 func (n *node) startByMistake() {
 	testimonies := n.testimonies()
-	n.runSingleServer(vfs.NewMem(), func(server *core.Core) {
+	n.runSingleServer(vfs.NewMem(), func(server singleServer) {
 		for _, testimony := range testimonies {
-			if server.Judge(testimony) != core.VerdictBootstrapped {
+			if server.core.Judge(testimony) != core.VerdictBootstrapped {
 				n.violated("node %d keeps serving a new cluster after the testimony %+v", n.id, testimony)
 			}
 		}
@@ -68,10 +68,10 @@ func (n *node) startByMistake() {
 		return
 	}
 	n.soloSnapshot = nil
-	n.runSingleServer(snapshot.disk, func(server *core.Core) {
+	n.runSingleServer(snapshot.disk, func(server singleServer) {
 		for _, testimony := range testimonies {
 			knowsGrowth := testimony.Cluster == snapshot.cluster && testimony.ListIndex > 0
-			if knowsGrowth && server.Judge(testimony) != core.VerdictRolledBack {
+			if knowsGrowth && server.core.Judge(testimony) != core.VerdictRolledBack {
 				n.violated("node %d keeps serving an old snapshot after the testimony %+v", n.id, testimony)
 			}
 		}
@@ -79,7 +79,7 @@ func (n *node) startByMistake() {
 }
 
 // runSingleServer starts a single server on a disk without faults, and calls check when it leads.
-func (n *node) runSingleServer(disk *vfs.Mem, check func(*core.Core)) {
+func (n *node) runSingleServer(disk *vfs.Mem, check func(singleServer)) {
 	must := func(err error) {
 		if err != nil {
 			n.violated("node %d as a single server: %v", n.id, err)
@@ -89,18 +89,15 @@ func (n *node) runSingleServer(disk *vfs.Mem, check func(*core.Core)) {
 		FS: disk, Executor: executor.NewManual(time.Unix(1, 0)), ManualCommit: true, SegmentBytes: storage.MinSegmentBytes, IndexInterval: 256,
 	})
 	must(err)
-	server, err := core.New(core.Config{
+	server := singleServer{log: log}
+	server.core, err = core.New(core.Config{
 		Self: n.id, Nodes: []core.Node{{ID: n.id}}, Preferred: n.id, ElectionTicks: electionTicks, ReportTicks: reportTicks, TimeoutTicks: timeoutTicks,
 		Log: log, Rand: rand.New(rand.NewPCG(n.stream("mistaken starts").Uint64(), 2)),
+		Now: func() (unix, uptime time.Duration) { return epoch + n.now, n.now + 1 },
 	})
 	must(err)
-	for writes := server.Ready().Writes; len(writes) > 0; writes = server.Ready().Writes {
-		for _, w := range writes {
-			must(w.Begin(log))
-			server.Written(w, w.Finish(log))
-		}
-	}
-	must(server.Err())
+	server.finishWrites()
+	must(server.core.Err())
 	check(server)
 	must(log.Close())
 }

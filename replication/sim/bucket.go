@@ -164,11 +164,11 @@ func segmentName(first uint64) string {
 // checkStatus records what the newest leader reports as restorable.
 func (n *node) checkStatus() {
 	b, s := n.bucket, n.uploader.Status()
-	if !s.Leading || n.leaders[n.core.BasicStatus().Term+1] != 0 || n.core.BasicStatus().Term < n.places[n.lastCommitted].Term {
-		return
-	}
 	if errors.Is(s.Err, upload.ErrConflict) && !b.everCloned {
 		n.violated("node %d: %v", n.id, s.Err)
+	}
+	if !s.Leading || n.leaders[n.core.BasicStatus().Term+1] != 0 || n.core.BasicStatus().Term < n.places[n.lastCommitted].Term {
+		return
 	}
 	if b.firstConfirmed == 0 && !s.NeedsBase { // the first base can arrive after the next leader has begun without it
 		b.firstConfirmed = s.Confirmed.Index

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"log/slog"
 	"maps"
-	"math/rand/v2"
 	"strings"
 	"time"
 
@@ -15,37 +14,37 @@ import (
 	"github.com/zue-log/zue/replication/internal/upload"
 	readpath "github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/storage"
-	"github.com/zue-log/zue/storage/executor"
-	"github.com/zue-log/zue/storage/vfs"
 )
 
-// clone is a single server that runs on a copy of a disk, without delays and faults. It implements upload.Node.
-type clone struct {
+// singleServer is a server that an operator has started by mistake. It runs without delays and faults. It implements upload.Node.
+type singleServer struct {
 	log  *storage.Log
 	core *core.Core
 }
 
-func (c clone) Term() uint64                                { return c.core.BasicStatus().Term }
-func (c clone) Catalog() *catalog.Catalog                   { return c.core.Catalog() }
-func (c clone) Partitions() readpath.Reader                 { return readpath.Reader{Log: c.log, Catalog: c.Catalog()} }
-func (c clone) Barrier(context.Context) (uint64, error)     { return c.log.EndOffset(), nil }
-func (clone) DiskTight() bool                               { return false }
-func (clone) Damaged(*storage.CorruptionError)              {}
-func (clone) SawClaim(context.Context, uint64)              {}
-func (clone) MajoritySawClaim(context.Context, uint64) bool { return true }
+func (c singleServer) Term() uint64              { return c.core.BasicStatus().Term }
+func (c singleServer) Catalog() *catalog.Catalog { return c.core.Catalog() }
+func (c singleServer) Partitions() readpath.Reader {
+	return readpath.Reader{Log: c.log, Catalog: c.Catalog()}
+}
+func (c singleServer) Barrier(context.Context) (uint64, error)     { return c.log.EndOffset(), nil }
+func (singleServer) DiskTight() bool                               { return false }
+func (singleServer) Damaged(*storage.CorruptionError)              {}
+func (singleServer) SawClaim(context.Context, uint64)              {}
+func (singleServer) MajoritySawClaim(context.Context, uint64) bool { return true }
 
-func (c clone) Clocks(context.Context) (low, high int64) {
+func (c singleServer) Clocks(context.Context) (low, high int64) {
 	low, high, _ = c.core.Clocks()
 	return low, high
 }
 
-func (c clone) Append(_ context.Context, a *core.Append) error {
+func (c singleServer) Append(_ context.Context, a *core.Append) error {
 	c.core.Append(a)
 	c.finishWrites()
 	return a.Err
 }
 
-func (c clone) finishWrites() {
+func (c singleServer) finishWrites() {
 	for out := c.core.Ready(); len(out.Writes) > 0; out = c.core.Ready() {
 		for _, w := range out.Writes {
 			c.core.Written(w, w.Do(c.log))
@@ -53,29 +52,12 @@ func (c clone) finishWrites() {
 	}
 }
 
-// runClone starts a server on an outdated copy of a disk, with the original's prefix. It must report the conflict, and write only claims.
-func (b *bucketService) runClone(disk *vfs.Mem) {
+// checkClone runs the uploader of an outdated copy with the original's prefix. It must report the conflict, and write only claims.
+func (b *bucketService) checkClone(c singleServer) {
 	ctx, rng := context.Background(), b.stream("clones")
-	log, err := storage.Open(dir, storage.Options{
-		FS: disk, Executor: executor.NewManual(time.Unix(1, 0)), ManualCommit: true, SegmentBytes: storage.MinSegmentBytes,
-	})
-	if err != nil {
-		b.violated("open the copy of a disk: %v", err)
-	}
-	defer log.Close() // the disk is thrown away
-	c := clone{log: log}
-	c.core, err = core.New(core.Config{
-		Self: 1, Nodes: []core.Node{{ID: 1}}, Preferred: 1, ElectionTicks: electionTicks, ReportTicks: reportTicks, TimeoutTicks: timeoutTicks,
-		Log: log, Rand: rand.New(rand.NewPCG(rng.Uint64(), 2)),
-		Now: func() (unix, uptime time.Duration) { return epoch + b.now, b.now + 1 },
-	})
-	if err != nil {
-		b.violated("start the copy of a disk: %v", err)
-	}
-	c.finishWrites()
 	u := upload.New(upload.Options{
 		Config: upload.Config{Bucket: b.objects, Interval: b.interval, Keep: b.keep, Former: b.former},
-		Log:    log, Node: c, Now: func() time.Duration { return b.now }, Random: rng.Uint64, Serial: true, Logger: slog.New(slog.DiscardHandler),
+		Log:    c.log, Node: c, Now: func() time.Duration { return b.now }, Random: rng.Uint64, Serial: true, Logger: slog.New(slog.DiscardHandler),
 		Tier: upload.TierOptions{Leaving: func(int64) ([]catalog.Start, error) { return nil, nil }},
 	})
 	before := maps.Clone(b.objects)

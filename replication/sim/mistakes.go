@@ -111,7 +111,7 @@ func (b *bucketService) cloneCluster(rng *stream) {
 	}
 	if len(b.nodes) == 1 {
 		disk := leader.disk.Crash(nil)
-		start = func() { b.runClone(disk) }
+		start = func() { leader.runSingleServer(disk, b.checkClone) }
 	}
 	b.after(rng.between(0, 10*time.Second), func() {
 		// A copy that still knows all claims is as good as the original, and would take its place. The model has only one history.

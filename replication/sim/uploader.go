@@ -42,7 +42,8 @@ func (t *task) beginCall() {
 }
 
 // localDir returns the directory that the task sees in place of the bucket, or nil. For tiering, that can change between any two requests.
-// The backup is not the only copy, so it checks the bucket only before an upload. To lose that race is to lose an object, which is another fault.
+// The backup is not the only copy, so it checks the bucket only before an upload. An unmount during that upload has the same
+// effect as a deleted object, which bucketService.damage covers.
 func (t *task) localDir() store {
 	if t.tiering {
 		return t.node.mount.local
@@ -174,7 +175,7 @@ func (n uploadNode) Append(_ context.Context, a *core.Append) error {
 	t := n.bucket.running
 	var delay time.Duration
 	rng := n.stream("late objects")
-	if rng.chance(20) { // other nodes may lead in the meantime
+	if rng.chance(10) { // other nodes may lead in the meantime
 		delay = rng.between(0, 4*time.Second)
 	}
 	n.later(delay, func() {

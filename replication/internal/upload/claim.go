@@ -208,15 +208,12 @@ func (u *Uploader) renewClaim(ctx context.Context, t tenure, r renewal) (earlier
 	return l.known[:position], nil
 }
 
-// saveConflict commits the conflict that cause reports, and makes sure that the other history finds a claim that it does not know.
+// saveConflict commits a conflict, and makes sure that the other history finds a claim that it does not know.
 // It returns the error for the worst conflict so far.
-func (u *Uploader) saveConflict(ctx context.Context, t tenure, l claimListing, cause error) error {
+func (u *Uploader) saveConflict(ctx context.Context, t tenure, l claimListing, found catalog.Conflict) error {
 	s := u.bucketState()
 	saved := s.Conflict
-	s.Conflict = max(saved, catalog.Contested)
-	if errors.Is(cause, errSuperseded) {
-		s.Conflict = catalog.Superseded
-	}
+	s.Conflict = max(saved, found)
 	contesting := saved != catalog.NoConflict && slices.ContainsFunc(l.known, func(c repository.Claim) bool { return c.Serial > s.Current.Serial })
 	var err error
 	switch {

@@ -36,7 +36,7 @@ type maintainer struct {
 	elected       time.Duration
 	contents      *repository.Contents // nil: the next attempt begins with a survey
 	surveyed      time.Duration
-	wantedSurveys uint64        // that of the progress before the last survey
+	wantedSurveys uint64        // the value of progress.wantedSurveys when the last survey began
 	based         time.Duration // when the newest base was made
 	appended      uint64        // the log's Metrics.Bytes then, or at the election
 	retry         time.Duration // no attempt before this time

@@ -62,7 +62,7 @@ func (u *Uploader) examine(ctx context.Context) (*examination, error) {
 
 // rivalHasUploaded reports whether the writer of an unknown claim has used the bucket, although it has left the current claim there.
 func (e *examination) rivalHasUploaded() bool {
-	// This leader has written no later claim with the same id, so it is the snapshot of a server that has tiered more records.
+	// An unknown claim with this log's writer id means that the log is a snapshot of a server that has tiered more records since.
 	sameWriter := slices.ContainsFunc(e.claims.unknown, func(c repository.Claim) bool { return c.Writer == e.state.Current.Writer })
 	// The log cannot compare the archive's end, and no leader of this history has had the bucket in that term.
 	laterTerm := len(e.claims.unknown) > 0 && !e.continues && e.end.Term > e.state.Term
@@ -87,11 +87,11 @@ func (u *Uploader) resume(ctx context.Context) error {
 	}
 	switch {
 	case e.superseded:
-		return u.saveConflict(ctx, e.tenure, e.claims, errSuperseded)
+		return u.saveConflict(ctx, e.tenure, e.claims, catalog.Superseded)
 	case saved != nil && e.claims.empty():
 		return errUnresolved
 	case saved != nil || len(e.claims.unknown) > 0:
-		return u.saveConflict(ctx, e.tenure, e.claims, errContested)
+		return u.saveConflict(ctx, e.tenure, e.claims, catalog.Contested)
 	case !e.claims.hasCurrent:
 		if err := u.checkNewBucket(ctx, e); err != nil {
 			return err

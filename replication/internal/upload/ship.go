@@ -74,7 +74,7 @@ func (u *Uploader) attempt(ctx context.Context, flush bool) {
 	u.report(ctx, shipping, err)
 	u.shipper.failed = err != nil
 	switch {
-	case isRefusal(err) && !p.resumed: // otherwise resume must soon save the conflict
+	case isRefusal(err) && !p.resumed: // after a new refusal, the next attempt comes sooner, because resume must save it
 		u.shipper.retry = u.o.Now() + refusalIntervals*u.o.Interval
 	case err != nil:
 		u.shipper.retry = u.o.Now() + u.o.Interval/retriesPerInterval
