@@ -318,9 +318,9 @@ func (c *Core) refusalFor(room Room) error {
 	return c.lostEnds
 }
 
-// justElected reports whether the followers may not have answered this leader yet.
+// justElected reports whether the followers may not have stored the first entry of this leader yet.
 func (c *Core) justElected() bool {
-	return c.role != raft.StateLeader || c.ticks-c.electedAt < uint64(c.cfg.ElectionTicks)
+	return c.role != raft.StateLeader || c.ticks-c.electedAt < c.slowStepTicks()
 }
 
 // propose proposes an append to raft, queues it for later, or completes it.

@@ -97,6 +97,12 @@ func (c *Core) Barrier(b *Barrier) {
 		return
 	}
 	b.since = c.ticks
+	// The id must be unique in the cluster, because the leader finds requests by their ids. A repeated request keeps its id,
+	// so that a slow response to the first one still counts.
+	c.barriers.sequence++
+	binary.LittleEndian.PutUint64(b.id[:], uint64(c.st.self))
+	binary.LittleEndian.PutUint64(b.id[8:], c.nonce)
+	binary.LittleEndian.PutUint64(b.id[16:], c.barriers.sequence)
 	c.barriers.waiting = append(c.barriers.waiting, b)
 	c.requestReadIndex(b)
 }
@@ -107,11 +113,6 @@ func (c *Core) requestReadIndex(b *Barrier) {
 		return // the next tick asks again
 	}
 	b.asked, b.term = c.ticks, c.term
-	// The id must be unique in the cluster, because the leader finds requests by their ids.
-	c.barriers.sequence++
-	binary.LittleEndian.PutUint64(b.id[:], uint64(c.st.self))
-	binary.LittleEndian.PutUint64(b.id[8:], c.nonce)
-	binary.LittleEndian.PutUint64(b.id[16:], c.barriers.sequence)
 	c.rn.ReadIndex(b.id[:])
 }
 

@@ -165,6 +165,7 @@ func TestLeaderWithoutCatalog(t *testing.T) {
 		s.tick(nil, 1)
 	}
 	require.Equal(t, damaged, s.leader())
+	s.tick(nil, 20)
 	a := damaged.do(to(0))
 	s.tick(nil, 15)
 	require.ErrorIs(t, a.Err, core.ErrNotLeader)

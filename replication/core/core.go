@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime/debug"
+	"slices"
 
 	"go.etcd.io/raft/v3"
 
@@ -26,7 +27,9 @@ type Core struct {
 	closing bool
 
 	leadership
-	tail tail
+	election election
+	transfer transfer
+	tail     tail
 	// visible is the index of the last entry that readers see. It does not grow while a membership is being saved.
 	// Otherwise retention could remove the entry of that membership too early.
 	visible    uint64
@@ -311,7 +314,7 @@ func (c *Core) Tick() {
 		return
 	}
 	c.ticks++
-	c.tail.tick(c.cfg.ElectionTicks)
+	c.tail.tick(int(c.slowStepTicks()))
 	c.tickBarriers()
 	c.tickRepair()
 	if c.incomplete {
@@ -339,16 +342,7 @@ func (c *Core) Tick() {
 		c.tickFounding()
 		return
 	}
-	if c.interim() && c.role == raft.StateFollower {
-		c.rn.TickQuiesced() // it does not campaign
-	} else {
-		c.rn.Tick()
-	}
-	if c.cfg.Self == c.cfg.Preferred && c.st.phase == phaseActive && c.tail.last.Index == 1 && c.leader == 0 {
-		// The preferred node campaigns first, before the election timeouts of the other founders expire. It repeats
-		// that until they are members, too, because only members vote.
-		_ = c.rn.Campaign()
-	}
+	c.tickRaft()
 	c.processReady()
 	if c.err != nil || c.rn == nil {
 		return
@@ -358,6 +352,7 @@ func (c *Core) Tick() {
 		c.startEmpty()
 		return
 	}
+	c.continueTransfer()
 	c.appends.expire(c.ticks, uint64(c.cfg.TimeoutTicks))
 	c.proposeQueued()
 	switch {
@@ -377,9 +372,19 @@ func (c *Core) Tick() {
 	c.saveLazily()
 }
 
+// SlowStepTimeouts is the number of election timeouts for which a node waits for a step that needs several syncs or round trips,
+// such as a transfer of leadership. One election timeout is enough only for a message that does not wait for a disk.
+const SlowStepTimeouts = 3
+
+// slowStepTicks returns [SlowStepTimeouts] in ticks.
+func (c *Core) slowStepTicks() uint64 { return uint64(SlowStepTimeouts * c.cfg.ElectionTicks) }
+
 // saveLazily saves the state if nothing else has saved it for a while. A new commit index can wait until the disk is idle,
 // but retention waits for State.Keep, Cleaned.Compacted, Cleaned.Purged, the limit for tombstones, and state.tiered.
 func (c *Core) saveLazily() {
+	if slices.ContainsFunc(c.tail.writes, func(w *Write) bool { return w.state != nil }) {
+		return // a slow disk needs several ticks for a save, so the saves would pile up in front of the appends
+	}
 	compacted := c.st.compacted != c.retention.Compacted || c.st.since != c.retention.Since || c.st.purged != c.saved.purged
 	limit := c.st.moved < c.catalog.Limits().Moved || c.meetsNewLimit() || c.st.tiered < c.durablyRecorded()
 	commit := c.st.commit > c.saved.commit && c.ticks-c.saved.tick >= lazyTicks && len(c.tail.writes) == 0

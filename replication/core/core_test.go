@@ -207,6 +207,7 @@ func TestEntriesInFlightAreNoLag(t *testing.T) {
 	}
 	led.core.Append(values(many...))
 	s.settle()
+	s.tick(nil, 20) // the disks may only be slow
 	more := values("more")
 	led.core.Append(more)
 	s.settle()

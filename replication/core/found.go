@@ -70,10 +70,10 @@ func (c *Core) answersRecentHello(m *Message) bool {
 	return m.Kind == KindWelcome && c.ticks-(m.Nonce^c.nonce) <= 5*helloTicks
 }
 
-// missing returns the nodes that this node has not heard from recently.
+// missing returns the nodes that this node has not heard from recently. A node is silent while it saves its promise.
 func (c *Core) missing() (missing []NodeID) {
 	for _, n := range c.founders() {
-		if m := c.founding.contacts[n]; m == nil || c.ticks-m.at > 3*helloTicks {
+		if m := c.founding.contacts[n]; m == nil || c.ticks-m.at > c.slowStepTicks() {
 			missing = append(missing, n)
 		}
 	}

@@ -127,10 +127,11 @@ func (c *Core) requestCampaign() {
 	if !c.static() || c.cfg.Self != c.cfg.Preferred || c.st.phase < phaseActive {
 		return
 	}
-	if c.role == raft.StateLeader || !c.leaderless() || c.leaderlessSince == 0 {
+	mayStillWin := c.role == raft.StateCandidate || len(c.tail.writes) > 0
+	if mayStillWin || !c.leaderless() || c.leaderlessSince == 0 {
 		c.leaderlessSince = c.ticks
 	}
-	patience := uint64(3 * c.cfg.ElectionTicks)
+	patience := c.slowStepTicks()
 	if waited := c.ticks - c.leaderlessSince; waited >= patience && waited%patience == 0 {
 		if others := c.others(); len(others) > 0 {
 			c.post(&Message{Kind: KindCampaign, To: others[int(waited/patience)%len(others)]})
@@ -292,15 +293,15 @@ func (c *Core) tickLeader() {
 	if c.interim() {
 		for _, p := range c.inSync() {
 			if p.Node() == c.cfg.Preferred {
-				c.rn.TransferLeader(uint64(p))
+				c.startTransfer(p)
 			}
 		}
 	}
 	c.transferIfStalled()
 }
 
-// caughtUp reports whether a node has almost all entries that this leader had an election timeout ago. match is the
-// node's raft Progress.Match. Newer entries do not count, because they are still in flight.
+// caughtUp reports whether a node has almost all entries that this leader had SlowStepTimeouts ago. match is the
+// node's raft Progress.Match. Newer entries do not count, because they may be in flight, or wait for a slow disk.
 func (c *Core) caughtUp(p PeerID, match uint64) bool {
 	lag, ok := c.lag(match)
 	return ok && c.heardRecently(p) && lag <= c.cfg.MaxLag+c.tail.recentRecords()
@@ -388,63 +389,6 @@ func (c *Core) inSync() (peers []PeerID) {
 		}
 	})
 	return peers
-}
-
-// transferIfStalled transfers leadership if this node cannot append for longer than an election timeout, because a write
-// does not end, or because damage keeps it from reading the catalog.
-func (c *Core) transferIfStalled() {
-	patience := uint64(c.cfg.ElectionTicks)
-	writing := len(c.tail.writes) > 0 && c.ticks-c.tail.writes[0].issued >= patience
-	if c.static() || !writing && (c.settled() || c.ticks-c.electedAt < patience) {
-		return
-	}
-	if to := c.successor(); to != 0 {
-		c.rn.TransferLeader(uint64(to))
-	}
-}
-
-// successor returns the voter with the most entries among those in sync, without this node; 0 if only this node is in
-// sync.
-func (c *Core) successor() (best PeerID) {
-	most := uint64(0)
-	inSync := c.inSync()
-	c.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
-		if p := PeerID(id); p != c.st.self && slices.Contains(inSync, p) && pr.Match > most {
-			best, most = p, pr.Match
-		}
-	})
-	return best
-}
-
-// Transfer asks raft to transfer leadership to node n. If n is 0, it selects the voter with the most entries among
-// those in sync. It returns the number of the node. The transfer may still fail after that. Only the leader can do
-// this.
-func (c *Core) Transfer(n NodeID) (NodeID, error) {
-	defer c.guard()
-	if c.err != nil || !c.leads() {
-		return 0, ErrNotLeader
-	}
-	if c.solo != nil {
-		return 0, errSolo
-	}
-	to := PeerID(0)
-	if n == 0 {
-		to = c.successor()
-	}
-	for _, id := range c.conf().GetVoters() {
-		if p := PeerID(id); p.Node() == n {
-			to = p
-		}
-	}
-	if to == 0 || c.static() {
-		reason := fmt.Sprintf("node %d is not a voter", n)
-		if n == 0 {
-			reason = "no other voter is in sync"
-		}
-		return 0, fmt.Errorf("transfer leadership: %s, or elections are static", reason)
-	}
-	c.rn.TransferLeader(uint64(to))
-	return to.Node(), nil
 }
 
 // Unreachable reports that messages to a node are being lost.

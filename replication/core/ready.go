@@ -75,13 +75,18 @@ func (c *Core) updateLeadership() {
 		return
 	}
 	if c.role == raft.StateLeader {
-		c.appends.loseLeadership(c.ticks+uint64(c.cfg.ElectionTicks), c.leader)
+		wait := uint64(c.cfg.ElectionTicks)
+		if c.transfer.to != 0 { // the successor will commit these appends, but must win its election first
+			wait = c.slowStepTicks()
+		}
+		c.appends.loseLeadership(c.ticks+wait, c.leader)
 		c.barriers.completeAll(ErrQuorumFailed)
 		c.forgetReserved()
 	}
 	c.role, c.term = role, term
 	if role == raft.StateLeader {
 		c.electedAt = c.ticks
+		c.transfer = transfer{}
 		c.membership.pending, c.membership.list = c.tail.last.Index, 0
 		clear(c.membership.peers) // what they reported in an earlier term is out of date
 	} else if !c.willLead() {
@@ -127,6 +132,7 @@ func (c *Core) write(m *pb.Message) {
 		mustSave = false
 	}
 	if mustSave {
+		w.savesVote = true
 		c.attachState(w, c.st.commit)
 	}
 	w.responses = m.GetResponses()
@@ -377,6 +383,7 @@ func (c *Core) send(m *pb.Message) {
 		m = addRecipient(m)
 		c.membership.peer(PeerID(m.GetTo())).snapshot = c.ticks
 	}
+	c.yieldToCandidate(m)
 	c.addHashChain(m)
 	to := PeerID(m.GetTo())
 	if to.Node() == c.cfg.Self {

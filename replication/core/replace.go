@@ -84,7 +84,7 @@ func (c *Core) awaitUpload(member NodeID) {
 	}
 	for _, p := range c.inSync() {
 		if p.Node() == member {
-			c.rn.TransferLeader(uint64(p))
+			c.startTransfer(p)
 		}
 	}
 }

@@ -93,6 +93,7 @@ func (c *Core) start() error {
 		c.membership.formerVoters = len(c.conf().GetVoters()) // it is the first membership
 	}
 	c.rn, c.role, c.leader, c.term = rn, raft.StateFollower, 0, c.st.term
+	c.election = election{lastLedTerm: c.term}
 	if c.saved.shared {
 		c.membership.lastChange = last.Index
 	}

@@ -122,15 +122,15 @@ func (t *tail) finished(w *Write) error {
 	return nil
 }
 
-// tick records the end offset for recentRecords. An election timeout has timeout ticks.
-func (t *tail) tick(timeout int) {
-	if len(t.ends) == timeout {
+// tick records the end offset for recentRecords. It keeps the offsets of the last window ticks.
+func (t *tail) tick(window int) {
+	if len(t.ends) == window {
 		t.ends = slices.Delete(t.ends, 0, 1)
 	}
 	t.ends = append(t.ends, t.last.Offset)
 }
 
-// recentRecords returns the number of records that were appended during the last election timeout.
+// recentRecords returns the number of records that were appended during the window that tick keeps.
 func (t *tail) recentRecords() uint64 {
 	if len(t.ends) == 0 {
 		return 0

@@ -13,6 +13,8 @@ import (
 type Stats struct {
 	Simulated                                                 time.Duration
 	Settled                                                   time.Duration // from the last fault until all nodes agree
+	Failovers                                                 int           // on slow hardware, after the other faults
+	FailoverTime                                              time.Duration // of all Failovers
 	Messages, Lost, Doubled, Delayed                          int
 	Loaded, FailedLoads                                       int // messages whose entries must be read from the log
 	Crashes, Kills, Stops, Pauses, DiskErrors, FullDisks      int

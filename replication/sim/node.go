@@ -52,6 +52,7 @@ type node struct {
 	clockError  time.Duration
 	fault       fault
 	diskFailed  bool // a disk operation has failed since the process started
+	syncs       int  // number of syncs so far
 	pausedUntil time.Duration
 	joins       bool // waits until it is added to a cluster
 	address     string
@@ -65,18 +66,20 @@ type node struct {
 	oldCommit uint64          // the same log may lose the objects of later entries
 
 	// State of the process. pid is its number, so that events of earlier processes can be ignored.
-	pid      uint64
-	ex       *executor.Manual
-	log      *storage.Log
-	core     *core.Core
-	cleaner  *cleaner.Cleaner
-	uploader *upload.Uploader // nil without a bucket
-	cache    *readpath.Cache  // nil without tiering
-	groups   *statelog.Leader[Groups]
-	feeds    map[core.NodeID]*feed
-	writes   []*core.Write
-	started  int          // number of writes that have started
-	shared   *sharedEntry // nil if no append waits
+	pid         uint64
+	ex          *executor.Manual
+	log         *storage.Log
+	core        *core.Core
+	cleaner     *cleaner.Cleaner
+	uploader    *upload.Uploader // nil without a bucket
+	cache       *readpath.Cache  // nil without tiering
+	groups      *statelog.Leader[Groups]
+	feeds       map[core.NodeID]*feed
+	writes      []*core.Write
+	started     int          // number of writes that have started
+	unpaidSyncs int          // syncs of started writes whose time has not passed yet
+	report      func()       // reports the oldest write to the core; nil unless that write is durable
+	shared      *sharedEntry // nil if no append waits
 	coordinator
 
 	durableState
@@ -112,6 +115,9 @@ func (n *node) ifRunning(pid uint64, do func()) {
 func (n *node) inject(op vfs.Op, name string) error {
 	if op == vfs.OpRead {
 		return nil
+	}
+	if op == vfs.OpSync || op == vfs.OpSyncDir {
+		n.syncs++
 	}
 	f := &n.fault
 	if f.countdown > 0 {
@@ -278,7 +284,8 @@ func (n *node) handleReady() {
 		n.cleaner.Replaced(out.Replaced)
 	}
 	for _, r := range out.Repairs {
-		n.later(n.stream("disk latency").between(0, n.plan.writeTime), func() { n.repair(r) })
+		d := n.stream("disk latency").between(0, n.plan.writeTime) + repairSyncs*n.plan.syncTime
+		n.later(d, func() { n.repair(r) })
 	}
 	n.checkNode()
 	for _, a := range out.Appends {
@@ -478,10 +485,12 @@ func (n *node) startWrites() {
 		if w.Truncates() && n.plan.crashes > 0 && rng.chance(3) {
 			n.fault.countdown, n.fault.once = 1+rng.IntN(30), false
 		}
+		syncs := n.syncs
 		if err := w.Begin(n.log); err != nil {
 			n.failed(err)
 			return
 		}
+		n.unpaidSyncs += n.syncs - syncs
 		if n.started++; n.started == 1 {
 			n.scheduleFinish()
 		}
@@ -500,9 +509,11 @@ func (n *node) scheduleFinish() {
 	n.later(d, n.finishWrite)
 }
 
-// finishWrite finishes the oldest write.
+// finishWrite makes the oldest write durable, and reports it to the core when the time for its syncs has passed. Writes that start
+// in the meantime share the next sync, as on a real disk.
 func (n *node) finishWrite() {
 	w := n.writes[0]
+	before := n.syncs
 	err := w.Finish(n.log)
 	if err != nil && !w.MayFail() {
 		n.failed(err)
@@ -511,6 +522,15 @@ func (n *node) finishWrite() {
 	if err == nil {
 		n.writeDurable(w)
 	}
+	syncs := n.unpaidSyncs + n.syncs - before
+	n.unpaidSyncs = 0
+	n.report = func() { n.reportWrite(w, err) }
+	n.afterSyncs(syncs, n.report)
+}
+
+// reportWrite tells the core that the oldest write has ended.
+func (n *node) reportWrite(w *core.Write, err error) {
+	n.report = nil
 	n.writes = n.writes[1:]
 	n.started--
 	purged := n.core.Compacted().Purged
@@ -530,6 +550,7 @@ func (n *node) endProcess() {
 	n.pid++
 	n.core, n.log, n.cleaner, n.ex, n.writes, n.started = nil, nil, nil, nil, nil, 0
 	n.groups = nil
+	n.report, n.unpaidSyncs = nil, 0
 	n.fault.countdown, n.fault.powerOff = 0, false
 	n.after(n.stream("boots").between(0, 3*time.Second), n.boot)
 }
@@ -542,7 +563,11 @@ func (n *node) shutDown() {
 	n.core.Close()
 	n.handleReady()
 	for n.core != nil && n.started > 0 {
-		n.finishWrite()
+		if n.report != nil {
+			n.report()
+		} else {
+			n.finishWrite()
+		}
 	}
 	if n.core == nil {
 		return // its disk has failed
@@ -645,7 +670,7 @@ func (w *world) send(m *core.Message) {
 			d = rng.between(0, 3*time.Second)
 			w.stats.Delayed++
 		}
-		w.after(d, func() { w.deliver(m) })
+		w.after(w.plan.roundTrip/2+d, func() { w.deliver(m) })
 	}
 }
 

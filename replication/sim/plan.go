@@ -13,10 +13,12 @@ type plan struct {
 	nodes, quorum, clients int
 	founders               int // the other nodes are added later
 	static                 bool
+	steady                 bool // there are no faults: see removeFaults
 	startWithin            time.Duration
 
 	workloads
 	faults
+	slowness
 	bucket bucketPlan // used only with workloads.backup
 
 	delay         time.Duration // maximum delay of most messages
@@ -92,8 +94,11 @@ func (w *world) drawPlan() plan {
 	p.workloads = w.drawWorkloads()
 	p.faults = w.drawFaults()
 	p.bucket = w.drawBucketPlan()
+	p.slowness = w.drawSlowness()
 	if w.opts.Profile != "" {
 		profiles[w.opts.Profile](&p)
+	} else if p.slowness != (slowness{}) && w.stream("plan of a steady run").IntN(5) == 0 {
+		p.removeFaults()
 	}
 	if w.opts.NewGroups == nil {
 		p.groups, p.transactions = noGroups, false
@@ -108,6 +113,14 @@ func (w *world) drawPlan() plan {
 		p.clients = 1 + p.clients/5 // the transactors take their place
 	}
 	return p
+}
+
+// removeFaults leaves nothing in the plan that could make a cluster change its leader.
+func (p *plan) removeFaults() {
+	p.steady = true
+	p.faults = faults{}
+	p.bucket.deaths = 0
+	p.bucket.mistakePlan = mistakePlan{}
 }
 
 // drawCluster returns a plan without workloads and faults.

@@ -21,6 +21,13 @@ var profiles = map[string]func(*plan){
 	"bucket":          func(p *plan) { p.backup = true },
 	"disaster":        func(p *plan) { p.disaster = cmp.Or(p.disaster, 15*time.Second) },
 
+	// The slowest hardware that the default settings must tolerate, with the faults of the seed and without any.
+	"slow": func(p *plan) { p.slowness = slowness{syncTime: slowest, roundTrip: slowest} },
+	"slow-steady": func(p *plan) {
+		p.slowness = slowness{syncTime: slowest, roundTrip: slowest}
+		p.removeFaults()
+	},
+
 	// Leaders change often, so that followers must truncate their logs.
 	"elections": func(p *plan) {
 		p.focus(3, workloads{}, faults{partitions: 2 * time.Second, crashes: 4 * time.Second, transfers: 2 * time.Second, stall: 50})
@@ -106,10 +113,11 @@ var profiles = map[string]func(*plan){
 // failovers are the faults that replace a leader while its process keeps running.
 var failovers = faults{freezes: 8 * time.Second, partitions: 8 * time.Second, transfers: 3 * time.Second, stall: 100}
 
-// focus restricts a plan to these workloads and faults, on a cluster with the default quorum whose nodes all start together.
+// focus restricts a plan to these workloads and faults, on a fast cluster with the default quorum whose nodes all start together.
 func (p *plan) focus(nodes int, w workloads, f faults) {
 	p.nodes, p.founders = nodes, nodes
 	p.quorum, p.static = 0, false
 	p.workloads, p.faults = w, f
+	p.slowness = slowness{}
 	p.bucket.mistakePlan = mistakePlan{}
 }

@@ -141,7 +141,9 @@ func (w *world) run() {
 		w.after(w.plan.disaster, w.disaster)
 	}
 	w.runUntil(w.opts.Duration)
+	w.checkSteady()
 	w.converge()
+	w.checkFailover()
 }
 
 // startClients starts new clients.

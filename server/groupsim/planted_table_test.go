@@ -23,6 +23,7 @@ var plantedBugs = []plantedBug{
 	{name: "acknowledge before fsync", profile: "elections", violation: "durable on only"},
 	{name: "serve above commit", profile: "elections", violation: "durable on only"},
 	{name: "vote not saved", profile: "power-failures", violation: "are both leaders"},
+	{name: "first election cancelled", profile: "slow-steady", violation: "no progress"},
 	{name: "no catalog rollback", profile: "elections", violation: "malformed entry: a batch at offset"},
 	{name: "stale checkpoint", profile: "elections", violation: "malformed entry: checkpoint"},
 	{name: "uncommitted backup", profile: "elections", violation: "backup: it ends at"},

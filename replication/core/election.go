@@ -1,0 +1,82 @@
+package core
+
+import (
+	"slices"
+
+	"go.etcd.io/raft/v3"
+	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/zue-log/zue/replication/internal/planted"
+)
+
+// raft assumes that an election takes much less than an election timeout. With syncs and round trips of 200 ms, it takes longer,
+// because the candidate and then the voters each need two syncs to save a vote. The rules in this file keep a node from
+// interrupting an election that is making progress. They only delay campaigns, so raft's safety does not depend on them.
+// docs/internals/timers.md has the durations.
+
+// maxElectionBackoff is the largest factor by which failed elections prolong the election timeout.
+const maxElectionBackoff = 4
+
+// election is what a node remembers in order to decide when it campaigns.
+type election struct {
+	lastLedTerm uint64 // the last term in which this node knew a leader, or the term in which it started
+	yieldedTerm uint64 // the last term for which this node has granted a pre-vote
+	yieldUntil  uint64 // tick
+}
+
+// tickRaft advances raft's clock, unless an election needs more time.
+func (c *Core) tickRaft() {
+	if c.leader != 0 {
+		c.election.lastLedTerm = c.term
+	}
+	switch {
+	case c.interim() && c.role == raft.StateFollower:
+		c.rn.TickQuiesced() // it does not campaign
+	case c.opensFirstElection():
+		_ = c.rn.Campaign()
+	case !c.awaitsElection():
+		c.rn.Tick()
+	}
+}
+
+// opensFirstElection reports whether this is the preferred node of a new cluster, and has not won a pre-vote yet. It asks at each
+// tick, because the other nodes can respond only when they have become members, and it must be quicker than their timeouts.
+func (c *Core) opensFirstElection() bool {
+	first := origin(c.st.cluster)
+	isNew := c.st.phase == phaseActive && c.tail.last.Index == first.Index && c.rn.BasicStatus().GetTerm() == first.Term
+	if planted.Bug("first election cancelled") {
+		isNew = c.st.phase == phaseActive && c.tail.last.Index == first.Index && c.leader == 0
+	}
+	return isNew && c.cfg.Self == c.cfg.Preferred
+}
+
+// awaitsElection reports whether this tick does not count towards the election timeout.
+func (c *Core) awaitsElection() bool {
+	if c.role == raft.StateLeader {
+		return false
+	}
+	if c.term < c.election.yieldedTerm && c.ticks < c.election.yieldUntil {
+		return true
+	}
+	if c.leader != 0 {
+		return false
+	}
+	// The node's vote, or its request for votes, leaves only when its disk has finished.
+	if slices.ContainsFunc(c.tail.writes, func(w *Write) bool { return w.savesVote }) {
+		return true
+	}
+	// The second election in a row gets twice the time, and so on. That also spreads the candidates further apart.
+	elections := c.term - c.election.lastLedTerm
+	return elections > 1 && c.ticks%min(elections, maxElectionBackoff) != 0
+}
+
+// yieldToCandidate delays this node's own campaign if the outgoing message m grants a pre-vote. The candidate must save its
+// vote before it asks again, and a second candidate in that time would split the votes. A node yields only once for each term,
+// so that a candidate that cannot receive messages does not prevent all elections.
+func (c *Core) yieldToCandidate(m *pb.Message) {
+	grants := m.GetType() == pb.MsgPreVoteResp && !m.GetReject()
+	if grants && m.GetTerm() > c.election.yieldedTerm {
+		c.election.yieldedTerm = m.GetTerm()
+		c.election.yieldUntil = c.ticks + uint64(c.cfg.ElectionTicks)
+	}
+}
