@@ -17,6 +17,8 @@ const (
 	// silence is how long requests to the leader stay without a response before the client asks another node. An
 	// election takes about as long by default.
 	silence = time.Second
+	// askTimeout limits the question to another node, which takes six round trips with TLS and authentication.
+	askTimeout = 3 * time.Second
 	// checkInterval is the shortest time between two checks of a connection with requests in flight.
 	checkInterval = 250 * time.Millisecond
 	// learnDelay is the time after connecting at which a client asks the server about its cluster. Short-lived clients
@@ -77,7 +79,7 @@ func (c *Client) findNewLeader(old *conn) {
 	if before == nil || len(others) == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(c.closed, silence)
+	ctx, cancel := context.WithTimeout(c.closed, askTimeout)
 	defer cancel()
 	other, err := dialConn(ctx, others[rand.IntN(len(others))], c.opts)
 	if err != nil {

@@ -109,6 +109,22 @@ func TestSilentLeaderThatWasReplaced(t *testing.T) {
 	require.Equal(t, "after", string(rec.Value))
 }
 
+// With TLS and authentication, it takes more than a second to ask a distant node for the new leader.
+func TestDistantNodeNamesTheNewLeader(t *testing.T) {
+	t.Parallel()
+	m, c := dialMute(t)
+	m.Hook(func(node int, f wire.Frame) *wiretest.Action {
+		if node == 1 {
+			return &wiretest.Action{Ignore: true}
+		}
+		<-time.After(1200 * time.Millisecond)
+		return nil
+	})
+	m.Lead(3)
+	_, err := c.Append(within(t, time.Minute), nil, []byte("in flight"))
+	require.ErrorContains(t, err, "node 3 is the new leader")
+}
+
 func TestIdempotentProducerWithASilentLeader(t *testing.T) {
 	t.Parallel()
 	m, c := dialMute(t)

@@ -225,6 +225,9 @@ func (sv *survey) progress(n newcomer) joinProgress {
 			alone := len(slices.DeleteFunc(slices.Clone(c.Replicas), func(o wire.ReplicaStatus) bool { return o.Node != n.node })) == 1
 			return joinProgress{voter: alone && !c.Changing, state: "the membership is changing"}
 		}
+		if r.InSync && c.Changing { // the leader may be promoting it
+			return joinProgress{state: "it has all records, and the membership is changing"}
+		}
 		if r.InSync {
 			return joinProgress{ready: true, state: "it has all records, and is not a voter yet"}
 		}

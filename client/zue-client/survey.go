@@ -15,7 +15,8 @@ import (
 )
 
 // surveyTimeout limits how long status waits for each node that the user did not name. A shorter --timeout wins.
-const surveyTimeout = 2 * time.Second
+// A joining node can need two connections, each of which takes six round trips with TLS and authentication.
+const surveyTimeout = 3 * time.Second
 
 // survey holds the statuses of all nodes of a cluster.
 type survey struct{ health.Cluster }

@@ -28,8 +28,9 @@ const (
 	// LoginRequiredFile is a file in the data directory. If it exists, clients must log in, even if the log shows no users.
 	// The server writes it when it sees users. It has their version as a decimal number, or is empty.
 	LoginRequiredFile = "login-required"
-	// CatchUpWait is how long a request waits for a node that may not have the newest users.
-	CatchUpWait = 200 * time.Millisecond
+	// CatchUpWait is how long a request waits for a node that may not have the newest users. A follower needs two round trips
+	// to find that out.
+	CatchUpWait = time.Second
 )
 
 var (

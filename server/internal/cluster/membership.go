@@ -128,11 +128,11 @@ func CheckAddress(s string) (loopback bool, err error) {
 	return strings.EqualFold(host, "localhost") || ip != nil && ip.IsLoopback(), nil
 }
 
-// Resign makes another node the leader, if this node leads. It waits for the new leader, but at most for an
-// election timeout.
+// Resign makes another node the leader, if this node leads. It waits for the new leader, but no longer than
+// the core tries to transfer its leadership.
 func (c *Cluster) Resign(ctx context.Context) {
 	conf := c.o.Conf
-	ctx, cancel := context.WithTimeout(ctx, conf.ElectionTimeout)
+	ctx, cancel := context.WithTimeout(ctx, core.SlowStepTimeouts*conf.ElectionTimeout)
 	defer cancel()
 	st, err := c.node.Status(ctx)
 	if err != nil || st.Role != core.RoleLeader || len(st.Voters) < 2 || conf.Static {

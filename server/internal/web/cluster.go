@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	// nodeTimeout limits how long a request waits for another node.
-	nodeTimeout = time.Second
+	// nodeTimeout limits how long a request waits for another node. A new connection with TLS needs several round trips.
+	nodeTimeout = 3 * time.Second
 	// maxNodeBytes bounds the answer of another node.
 	maxNodeBytes = 4 << 20
 	// Approximate memory, in bytes, for a status and for a sample in an answer.
