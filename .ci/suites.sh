@@ -31,7 +31,7 @@ race_tests() {
 }
 
 suite_faults() {
-    step install_debian ip:iproute2
+    step install_debian ip:iproute2 strace
     step install_seaweedfs
     step install_azurite
     step tagged_tests faults -parallel 3
