@@ -114,6 +114,29 @@ func TestSizesForClientThatHasGone(t *testing.T) {
 	require.Error(t, err)
 }
 
+// DeleteRecords must not wait for one sync for each partition, and an invalid offset must not affect the other partitions.
+func TestTrimsShareAnEntry(t *testing.T) {
+	t.Parallel()
+	const partitions, invalid = 100, 37
+	addr, _, log := start(t, storage.Options{FS: vfs.NewMem()})
+	c := dial(t, addr)
+	wideFetch(t, c, partitions)
+	askKafka[*kmsg.ProduceResponse](t, c, produceRequest("wide", batch.Append(nil, make([]storage.Record, 3), 1)))
+	topic := kmsg.DeleteRecordsRequestTopic{Topic: "wide"}
+	for p := range int32(partitions) {
+		topic.Partitions = append(topic.Partitions, kmsg.DeleteRecordsRequestTopicPartition{Partition: p, Offset: -1})
+	}
+	topic.Partitions[invalid].Offset = 1000
+	before := log.LastPlace().Index
+	response := askKafka[*kmsg.DeleteRecordsResponse](t, c, &kmsg.DeleteRecordsRequest{Topics: []kmsg.DeleteRecordsRequestTopic{topic}})
+	require.Less(t, log.LastPlace().Index-before, uint64(partitions/4))
+	results := response.Topics[0].Partitions
+	require.EqualValues(t, 3, results[0].LowWatermark)
+	for _, p := range results {
+		require.Equal(t, p.Partition == invalid, p.ErrorCode != 0, "partition %d has the error code %d", p.Partition, p.ErrorCode)
+	}
+}
+
 // In a large log, DescribeLogDirs estimates the size of a partition that has lost records, and maps no segment.
 func TestLogDirsOfLargeLog(t *testing.T) {
 	t.Parallel()

@@ -271,9 +271,10 @@ func TestRefusalAfterAChangeOfLeader(t *testing.T) {
 	n.dial().barrier() // it knows the leader
 	// The node refuses these as it would if it had led until now.
 	system := n.current.broker.System()
-	_, trimmed := system.Trim(broker.Numbered(0), 0)
+	trim := broker.Trim{Partition: broker.Numbered(0)}
+	system.Trim(&trim)
 	removed := n.current.broker.Fault(n.current.node.Remove(t.Context(), 3))
-	for _, err := range []error{trimmed, removed} {
+	for _, err := range []error{trim.Err, removed} {
 		require.Equal(t, led.addr, fault.Of(err).Leader)
 	}
 }

@@ -395,30 +395,3 @@ func (c *Caller) OnlyCompacted(p PartitionRef) bool {
 	return err == nil && exists && !policy.Delete
 }
 
-// Trim removes the records of a partition before an offset, and returns its new start. It needs the right delete, and this node
-// must lead.
-func (c *Caller) Trim(p PartitionRef, before uint64) (start uint64, err error) {
-	b := c.broker
-	number, err := c.ResolveOnLeader(wire.RightDelete, &p)
-	if err = cmp.Or(err, c.Meter.Account.Err()); err != nil { // a request with many trims may have taken too long
-		return 0, err
-	}
-	if !c.Administrator() {
-		if err := b.checkRoom(); err != nil {
-			return 0, err
-		}
-	}
-	a := core.NewStarts(0, catalog.Start{Partition: number, Offset: before})
-	err = b.Node.Append(b.Limits.Aborted, a)
-	if !p.named {
-		p.topic, _ = b.names.lookup(b.catalog, number)
-		t, _ := b.catalog.Lookup(p.topic)
-		p.index = int32(slices.Index(t.Partitions, number))
-	}
-	b.logChangeAt(b.offsetOf(a, err), c.Origin(), err, "partition trimmed", "topic", p.topic, "partition", p.index, "before", before)
-	if err != nil {
-		return 0, b.Fault(err)
-	}
-	bounds, err := b.catalog.Usage(number)
-	return bounds.Start, b.Fault(err)
-}

@@ -16,6 +16,9 @@ func init() {
 	register(api{key: kmsg.DeleteRecords, min: 0, max: 2, answer: reply(deleteRecords), layout: []field{structs(text, structs(fixed(12))), fixed(4)}})
 }
 
+// trimMemory is about the number of bytes that a broker.Trim needs, with its error.
+const trimMemory = 256
+
 func deleteRecords(s *session, r *kmsg.DeleteRecordsRequest, a *kmsg.DeleteRecordsResponse) error {
 	asked := newPartitionSet[kmsg.DeleteRecordsRequestTopicPartition]()
 	for _, t := range r.Topics {
@@ -23,12 +26,23 @@ func deleteRecords(s *session, r *kmsg.DeleteRecordsRequest, a *kmsg.DeleteRecor
 			asked.add(t.Topic, p.Partition, p)
 		}
 	}
+	var trims []*broker.Trim
+	for _, t := range asked.topics {
+		if err := s.Meter.Take(len(t.partitions) * trimMemory); err != nil {
+			return err
+		}
+		for _, p := range t.partitions {
+			trims = append(trims, newTrim(&s.caller, broker.Named(t.name, p.Partition), p.Offset))
+		}
+	}
+	s.caller.Trim(trims...)
 	for _, t := range asked.topics {
 		topic := kmsg.DeleteRecordsResponseTopic{Topic: t.name}
 		for _, p := range t.partitions {
-			start, err := trim(&s.caller, broker.Named(t.name, p.Partition), p.Offset)
-			out := kmsg.DeleteRecordsResponseTopicPartition{Partition: p.Partition, LowWatermark: int64(start), ErrorCode: code(err)}
-			if err != nil {
+			trim := trims[0]
+			trims = trims[1:]
+			out := kmsg.DeleteRecordsResponseTopicPartition{Partition: p.Partition, LowWatermark: int64(trim.Start), ErrorCode: code(trim.Err)}
+			if trim.Err != nil {
 				out.LowWatermark = -1
 			}
 			topic.Partitions = append(topic.Partitions, out)
@@ -38,14 +52,14 @@ func deleteRecords(s *session, r *kmsg.DeleteRecordsRequest, a *kmsg.DeleteRecor
 	return nil
 }
 
-// trim removes the records before an offset, and returns the partition's new start.
-func trim(c *broker.Caller, p broker.PartitionRef, offset int64) (start uint64, err error) {
+// newTrim returns the request to remove the records before an offset.
+func newTrim(c *broker.Caller, p broker.PartitionRef, offset int64) *broker.Trim {
 	if c.OnlyCompacted(p) {
-		return 0, kerr.PolicyViolation
+		return &broker.Trim{Err: kerr.PolicyViolation}
 	}
 	before := uint64(offset) // other negative offsets are beyond the end
 	if bounds, err := c.Bounds(p); err == nil && offset == latestOffset {
 		before = bounds.End
 	}
-	return c.Trim(p, before)
+	return &broker.Trim{Partition: p, Before: before}
 }

@@ -54,8 +54,9 @@ func changeOf(in *wire.TopicChange) broker.Change {
 }
 
 func trim(c *broker.Caller, m wire.TrimRequest) (wire.TrimResponse, error) {
-	start, err := c.Trim(broker.Numbered(m.Partition), m.Before)
-	return wire.TrimResponse{First: start}, err
+	t := broker.Trim{Partition: broker.Numbered(m.Partition), Before: m.Before}
+	c.Trim(&t)
+	return wire.TrimResponse{First: t.Start}, t.Err
 }
 
 // topics describes the topics that a request names, or else the next ones that the caller may describe.

@@ -1,0 +1,90 @@
+package broker
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/storage"
+)
+
+// Trim is the removal of a partition's records before an offset.
+type Trim struct {
+	Partition PartitionRef
+	Before    uint64
+
+	// Start is the new log start offset, unless Err is a fault. [Caller.Trim] sets both.
+	Start uint64
+	Err   error
+
+	number uint32 // of the partition
+}
+
+// Trim removes records, and sets the result of each trim whose Err is nil. It needs the permission delete, and this node must lead.
+// The trims share an entry, because a commit for each of 100 partitions would outlast a client's timeout on a slow disk.
+func (c *Caller) Trim(trims ...*Trim) {
+	var allowed []*Trim
+	for _, t := range trims {
+		if t.Err == nil {
+			t.Err = c.checkTrim(t)
+		}
+		if t.Err == nil {
+			allowed = append(allowed, t)
+		}
+	}
+	for part := range slices.Chunk(allowed, catalog.MaxStarts) {
+		c.commitTrims(part)
+	}
+}
+
+// checkTrim resolves the partition of a trim, and returns a fault if the caller may not trim it now.
+func (c *Caller) checkTrim(t *Trim) (err error) {
+	b, p := c.broker, &t.Partition
+	t.number, err = c.ResolveOnLeader(wire.RightDelete, p)
+	if err != nil {
+		return err
+	}
+	if !p.named { // for the log of changes
+		p.topic, _ = b.names.lookup(b.catalog, t.number)
+		topic, _ := b.catalog.Lookup(p.topic)
+		p.index = int32(slices.Index(topic.Partitions, t.number))
+	}
+	if c.Administrator() {
+		return nil
+	}
+	return b.checkRoom()
+}
+
+// commitTrims appends trims, and sets their results.
+func (c *Caller) commitTrims(trims []*Trim) {
+	if err := c.Meter.Account.Err(); err != nil { // a request with many invalid trims may have taken too long
+		for _, t := range trims {
+			t.Err = err
+		}
+		return
+	}
+	b := c.broker
+	starts := make([]catalog.Start, len(trims))
+	for i, t := range trims {
+		starts[i] = catalog.Start{Partition: t.number, Offset: t.Before}
+	}
+	a := core.NewStarts(0, starts...)
+	err := b.Node.Append(b.Limits.Aborted, a)
+	oneIsInvalid := errors.As(err, new(*storage.OffsetError)) || errors.Is(b.Fault(err), fault.UnknownTopic)
+	if half := len(trims) / 2; oneIsInvalid && half > 0 { // the core has refused all of them
+		c.commitTrims(trims[:half])
+		c.commitTrims(trims[half:])
+		return
+	}
+	offset := b.offsetOf(a, err)
+	for _, t := range trims {
+		b.logChangeAt(offset, c.Origin(), err, "partition trimmed", "topic", t.Partition.topic, "partition", t.Partition.index, "before", t.Before)
+		bounds, unknown := b.catalog.Usage(t.number)
+		t.Start = bounds.Start
+		t.Err = b.Fault(cmp.Or(err, unknown))
+	}
+}
