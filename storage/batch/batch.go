@@ -265,6 +265,11 @@ func MarkControl(body []byte) { body[1] |= attrControl }
 // MarkTransactional says in a body that it belongs to a transaction. Otherwise it is like [MarkControl].
 func MarkTransactional(body []byte) { body[1] |= attrTransactional }
 
+// SetLastOffsetDelta sets the last offset of a batch, relative to its first one. No record of the batch may have a later offset.
+func SetLastOffsetDelta(body []byte, delta int32) {
+	binary.BigEndian.PutUint32(body[2:], uint32(delta))
+}
+
 // recordSize returns the length of a record without its length prefix.
 func recordSize(r *Record, timestampDelta int64, offsetDelta int) int {
 	n := 1 + varintSize(timestampDelta) + varintSize(int64(offsetDelta)) +

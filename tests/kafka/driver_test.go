@@ -24,7 +24,7 @@ import (
 //	SERVERS create TOPIC
 //	SERVERS produce TOPIC CODEC
 //	SERVERS consume TOPIC NUMBER
-//	SERVERS member TOPIC SESSION_MS
+//	SERVERS member TOPIC SESSION_MS ISOLATION_LEVEL
 //	SERVERS login TOPIC MECHANISM USER PASSWORD CA_FILE
 //	SERVERS transform GROUP TRANSACTIONAL_ID (only for TestPipeline)
 type driver []string
@@ -94,7 +94,7 @@ func (d driver) produceAs(ctx context.Context, l *login, topic string) error {
 }
 
 func (d driver) member(m membership) *exec.Cmd {
-	cmd, _ := d.command(context.Background(), m.servers, "member", m.name, fmt.Sprint(m.session.Milliseconds()))
+	cmd, _ := d.command(context.Background(), m.servers, "member", m.name, fmt.Sprint(m.session.Milliseconds()), m.isolation)
 	return cmd
 }
 

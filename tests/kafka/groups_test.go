@@ -47,7 +47,7 @@ func newGroup(t *testing.T, c *cluster, name string) *group {
 
 // join starts a member.
 func (g *group) join(session time.Duration) *exec.Cmd {
-	return g.startMember(membership{g.servers, g.name, session}.command(g.name))
+	return g.startMember(membership{g.servers, g.name, session, committedLevel}.command(g.name))
 }
 
 func (g *group) startMember(m *exec.Cmd) *exec.Cmd {

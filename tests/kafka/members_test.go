@@ -16,17 +16,24 @@ import (
 )
 
 // Each member of a group is a process, so that tests can kill and stall it. It prints the value of each record as a line, and
-// then commits it. It reads only committed records, if its client can. SIGTERM stops it cleanly.
+// then commits it. SIGTERM stops it cleanly.
 
 // heartbeat is the time between two heartbeats, commits and fetches of a member.
 const heartbeat = 200 * time.Millisecond
 
 // membership has the settings of a member. The group and its topic have the same name.
 type membership struct {
-	servers []string
-	name    string
-	session time.Duration
+	servers   []string
+	name      string
+	session   time.Duration
+	isolation string // a client without transactions ignores it
 }
+
+// The values of isolation.level.
+const (
+	committedLevel   = "read_committed"
+	uncommittedLevel = "read_uncommitted"
+)
 
 // command returns the process of a member that uses a client.
 func (m membership) command(name string) *exec.Cmd {
@@ -41,7 +48,7 @@ func (segmentio) member(m membership) *exec.Cmd {
 }
 
 func (kcat) member(m membership) *exec.Cmd {
-	cmd, _ := runKcat(context.Background(), m.servers, "-u", "-E", "-X", "auto.offset.reset=earliest")
+	cmd, _ := runKcat(context.Background(), m.servers, "-u", "-E", "-X", "auto.offset.reset=earliest", "-X", "isolation.level="+m.isolation)
 	for name, value := range map[string]time.Duration{"session.timeout": m.session, "heartbeat.interval": heartbeat, "auto.commit.interval": heartbeat} {
 		cmd.Args = append(cmd.Args, "-X", fmt.Sprint(name, ".ms=", value.Milliseconds()))
 	}
@@ -57,13 +64,17 @@ func runMember(args []string) error {
 	if err != nil {
 		return err
 	}
-	m := membership{strings.Split(args[1], ","), args[3], time.Duration(millis) * time.Millisecond}
+	m := membership{strings.Split(args[1], ","), args[3], time.Duration(millis) * time.Millisecond, args[5]}
 	return map[string]func(context.Context) error{"franz-go": m.franz, "kafka-go": m.segmentio}[args[0]](ctx)
 }
 
 // franz rebalances cooperatively, which is its default.
 func (m membership) franz(ctx context.Context) error {
-	cl, err := kgo.NewClient(kgo.SeedBrokers(m.servers...), kgo.ConsumerGroup(m.name), kgo.ConsumeTopics(m.name), kgo.AutoCommitMarks(), readCommitted,
+	isolation := readCommitted
+	if m.isolation == uncommittedLevel {
+		isolation = kgo.FetchIsolationLevel(kgo.ReadUncommitted())
+	}
+	cl, err := kgo.NewClient(kgo.SeedBrokers(m.servers...), kgo.ConsumerGroup(m.name), kgo.ConsumeTopics(m.name), kgo.AutoCommitMarks(), isolation,
 		kgo.SessionTimeout(m.session), kgo.HeartbeatInterval(heartbeat), kgo.AutoCommitInterval(heartbeat), kgo.BlockRebalanceOnPoll())
 	if err != nil {
 		return err
@@ -80,8 +91,12 @@ func (m membership) franz(ctx context.Context) error {
 }
 
 func (m membership) segmentio(ctx context.Context) error {
+	isolation := kafkago.ReadCommitted
+	if m.isolation == uncommittedLevel {
+		isolation = kafkago.ReadUncommitted
+	}
 	in := kafkago.NewReader(kafkago.ReaderConfig{
-		Brokers: m.servers, GroupID: m.name, Topic: m.name, IsolationLevel: kafkago.ReadCommitted, SessionTimeout: m.session, HeartbeatInterval: heartbeat,
+		Brokers: m.servers, GroupID: m.name, Topic: m.name, IsolationLevel: isolation, SessionTimeout: m.session, HeartbeatInterval: heartbeat,
 		CommitInterval: heartbeat, MaxWait: time.Second, JoinGroupBackoff: heartbeat, RebalanceTimeout: 10 * time.Second,
 	})
 	for ctx.Err() == nil {

@@ -20,6 +20,8 @@ const (
 	// gatherTime is the time between two reads of a fetch that waits for more than the next records, so that it does not
 	// read the same ones again after each append.
 	gatherTime = 20 * time.Millisecond
+	// maxGapWait limits the wait of FetchOptions.WaitAtGap.
+	maxGapWait = 250 * time.Millisecond
 	// Approximate memory, in bytes, for a partition of a fetch that waits, and for a partition in the answer with its error.
 	waitingMemory  = 128
 	answeredMemory = 384
@@ -41,10 +43,13 @@ type FetchOptions struct {
 	CheckEpochs bool
 	// Uncommitted includes the records of open and aborted transactions. It must not be set for the whole log.
 	Uncommitted bool
-	// WaitAtGap makes the fetch wait also if the last records of a partition are removed or hidden.
+	// WaitAtGap makes the fetch wait briefly also if the last records of a partition are removed or hidden.
 	WaitAtGap bool
+	// TrimTail treats the offsets that compaction has removed from the end of a partition's last batch as a gap after that batch.
+	// Otherwise, a client that continues after the batch's last record gets the same batch again.
+	TrimTail bool
 	// InOrder merges the committed batches of the partitions in the order of the log. So a partition can be in the answer several
-	// times. It excludes the four options above, the whole log and repeated partitions, and waits only for the first batch.
+	// times. It excludes the five options above, the whole log and repeated partitions, and waits only for the first batch.
 	InOrder bool
 }
 
@@ -77,6 +82,9 @@ type Fetched struct {
 
 	records uint64
 }
+
+// OnlyGap reports whether the fetch has passed offsets of the partition, but found no record for the client.
+func (p Fetched) OnlyGap() bool { return p.Bytes == 0 && p.Next > p.Offset }
 
 // Fetch reads batches of several partitions, for which it needs the right read. A protocol appends to Partitions, and calls
 // Read, then Finish, and then Release. The batches stay in the mapped files.
@@ -187,11 +195,20 @@ func (f *Fetch) waitingMemory() (n int) {
 	return n
 }
 
+// waitTime returns how long the fetch may wait. At a gap, it leaves the client half of its time, because some clients do not
+// advance their position after a response that arrives at their deadline.
+func (f *Fetch) waitTime() time.Duration {
+	if f.options.WaitAtGap && slices.ContainsFunc(f.Answer, Fetched.OnlyGap) {
+		return min(f.options.Wait/2, maxGapWait)
+	}
+	return f.options.Wait
+}
+
 // await waits until there are enough records, or the time is up. It ends early if the client has gone, or other requests need
 // the memory.
 func (f *Fetch) await() error {
 	m, keep := f.caller.Meter, f.waitingMemory()
-	ctx, cancel := f.caller.broker.deadlines.after(f.options.Wait), context.CancelFunc(nil)
+	ctx, cancel := f.caller.broker.deadlines.after(f.waitTime()), context.CancelFunc(nil)
 	m.Keep(keep)
 	if m.Account.Charged() || f.options.Wait > shortWait {
 		ctx, cancel = m.Watch(ctx)

@@ -95,7 +95,10 @@ func (f *Fetch) readInRounds() {
 	}
 	for i := range f.Answer {
 		p := &f.Answer[i]
-		removed := p.Bytes == 0 && p.Next > p.Offset && !f.options.WaitAtGap // the client has to move on
+		if f.options.TrimTail {
+			f.trimTail(p)
+		}
+		removed := p.OnlyGap() && !f.options.WaitAtGap // the client has to move on
 		f.final = f.final || removed || p.Err != nil || p.Diverged || p.Next < p.Until
 	}
 }

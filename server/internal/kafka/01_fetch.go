@@ -6,7 +6,6 @@ import (
 	"errors"
 	"os"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kbin"
@@ -15,7 +14,6 @@ import (
 
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
-	"github.com/zue-log/zue/storage/batch"
 )
 
 // Fetch returns batches of several partitions, and waits for them. Right: read on each topic.
@@ -24,7 +22,7 @@ import (
 //   - The leader sends a consumer to a follower in sync in the consumer's rack, unless it is in that rack itself (KIP-392).
 //   - fetchsession.go has the sessions.
 //   - With read_committed, the answer has no aborted batches, and so lists no aborted transactions.
-//   - If a partition's last records are aborted or removed, a batch without data moves the client past them: see gapBatch.
+//   - If a partition's last records are aborted or removed, a transaction marker moves the client past them: see gap.go.
 func init() {
 	topic, topicID := text.until(12), fixed(16).since(13)
 	register(api{
@@ -50,7 +48,7 @@ type longPoll struct {
 	version       int16
 	readCommitted bool
 	inSession     bool  // it fetches the partitions of the connection's session
-	waitAtGap     bool  // see rewindsAtGap
+	hidesMarkers  bool  // the client keeps transaction markers from its application
 	replica       int32 // the node from which the client should read instead; -1: none
 }
 
@@ -62,20 +60,22 @@ func fetch(s *session, request kmsg.Request) error {
 		s.respond(&kmsg.FetchResponse{Version: r.Version, ErrorCode: code(err)})
 		return nil
 	}
-	waitAtGap, replica := rewindsAtGap(r.Version, s.client), s.readReplica(r.Rack)
+	replica := s.readReplica(r.Rack)
 	s.inRack = r.Rack != ""
 	if replica >= 0 { // the answer needs only the errors and the bounds
 		r.MaxBytes, r.MaxWaitMillis = 1, 0
 	}
 	f := s.caller.NewFetch(len(partitions), broker.FetchOptions{
 		MaxBytes: int(min(r.MaxBytes, maxFetchBytes)), MinBytes: int(r.MinBytes), Wait: time.Duration(r.MaxWaitMillis) * time.Millisecond,
-		AllPartitions: true, CheckEpochs: true, Uncommitted: r.IsolationLevel == 0, WaitAtGap: waitAtGap,
+		AllPartitions: true, CheckEpochs: true, Uncommitted: r.IsolationLevel == 0, TrimTail: true,
+		// A client that ignores where a batch ends advances by one offset for each marker before its position, and must not spin.
+		WaitAtGap: !hidesMarkers(r),
 	})
 	for i := range partitions {
 		f.Partitions = append(f.Partitions, partitions[i].FetchPartition)
 	}
 	f.Use(s.prepared)
-	s.prepared, s.longPoll = nil, longPoll{f, r.Version, r.IsolationLevel != 0, inSession, waitAtGap, replica}
+	s.prepared, s.longPoll = nil, longPoll{f, r.Version, r.IsolationLevel != 0, inSession, hidesMarkers(r), replica}
 	if err := f.Read(); err != nil {
 		return err
 	}
@@ -287,8 +287,8 @@ func (e *fetchEncoder) partition(p *broker.Fetched) {
 		start, end, aborted = -1, -1, 0
 	case p.Err != nil:
 		start, end = -1, -1
-	case p.Bytes == 0 && p.Next > p.Offset && !e.waitAtGap:
-		gap = e.gapBatch(p.Ref, p.Next-1)
+	case p.OnlyGap():
+		gap = e.gapBatches(p)
 	}
 	if e.readCommitted && p.Err == nil {
 		aborted = 0
@@ -304,34 +304,6 @@ func (e *fetchEncoder) partition(p *broker.Fetched) {
 	}
 	e.count(p.Bytes + len(gap))
 	e.b = append(e.b, gap...)
-}
-
-// gapBatch returns a batch for the last offset of a gap. It begins there, because sarama 1.38 ignores the length of an empty batch.
-// With read_committed, it is a marker, as at the end of Kafka's aborted records. After an empty batch, kafkajs would repeat its
-// fetch at once, and librdkafka would not commit its new position.
-func (e *fetchEncoder) gapBatch(ref broker.PartitionRef, last uint64) []byte {
-	body := abortMarker
-	if !e.readCommitted {
-		body = batch.Empty()
-	}
-	return append(batch.AppendFrameInEpoch(nil, last, e.caller.EpochAt(ref, last), batch.Checksum(body), len(body)), body...)
-}
-
-// abortMarker is the body of a control batch in Kafka's format that aborts the transaction of no producer.
-var abortMarker = func() []byte {
-	const transactionalControl = 0x30
-	record := kmsg.Record{Length: 16, Key: make([]byte, 4), Value: make([]byte, 6)} // versions, type and coordinator epoch are 0
-	marker := kmsg.RecordBatch{
-		Attributes: transactionalControl, FirstTimestamp: -1, MaxTimestamp: -1, ProducerID: -1, ProducerEpoch: -1, FirstSequence: -1,
-		NumRecords: 1, Records: record.AppendTo(nil),
-	}
-	return marker.AppendTo(nil)[batch.FrameSize:]
-}()
-
-// rewindsAtGap reports whether the client may be the Reader of segmentio/kafka-go, whatever its name. It goes back to offset 1 after
-// an empty batch, and takes a marker for a record. So it gets neither, and stays before the gap until a record follows.
-func rewindsAtGap(version int16, client string) bool {
-	return version == 10 && !strings.HasPrefix(client, "kafka-python")
 }
 
 // The next three methods return the value of a tag, or nil to leave it out. The final 0 is the empty list of nested tags.

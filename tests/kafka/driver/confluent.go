@@ -94,10 +94,11 @@ func (c confluent) consume(n int) error {
 }
 
 // member rebalances cooperatively, which librdkafka can since 1.6.
-func (c confluent) member(ctx context.Context, session time.Duration) error {
+func (c confluent) member(ctx context.Context, session time.Duration, isolation string) error {
 	settings := kafka.ConfigMap{
 		"group.id": c.topic, "auto.offset.reset": "earliest", "enable.auto.offset.store": false, "session.timeout.ms": int(session.Milliseconds()),
 		"heartbeat.interval.ms": int(heartbeat.Milliseconds()), "auto.commit.interval.ms": int(heartbeat.Milliseconds()),
+		"isolation.level": isolation,
 	}
 	if version, _ := kafka.LibraryVersion(); version >= 0x01060000 {
 		settings["partition.assignment.strategy"] = "cooperative-sticky"

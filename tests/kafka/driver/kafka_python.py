@@ -57,10 +57,10 @@ def consume(topic, number):
     consumer.close()
 
 
-def member(topic, session_ms):
+def member(topic, session_ms, isolation):
     signals = []
     signal.signal(signal.SIGTERM, lambda number, _: signals.append(number))
-    settings = {'isolation_level': 'read_committed'} if 'isolation_level' in kafka.KafkaConsumer.DEFAULT_CONFIG else {}
+    settings = {'isolation_level': isolation} if 'isolation_level' in kafka.KafkaConsumer.DEFAULT_CONFIG else {}
     consumer = kafka.KafkaConsumer(topic, bootstrap_servers=servers, group_id=topic, auto_offset_reset='earliest',
                                    session_timeout_ms=int(session_ms), heartbeat_interval_ms=200, auto_commit_interval_ms=200, **settings)
     consumer.topics()  # version 3.0 can hang if it joins before it has metadata: see docs/reference/clients.md

@@ -68,7 +68,8 @@ async function consume() {
 }
 
 async function member() {
-  const consumer = kafka.consumer({ groupId: topic, sessionTimeout: Number(option), heartbeatInterval: 200, maxWaitTimeInMs: 200 })
+  const readUncommitted = process.argv[6] === 'read_uncommitted'
+  const consumer = kafka.consumer({ groupId: topic, sessionTimeout: Number(option), heartbeatInterval: 200, maxWaitTimeInMs: 200, readUncommitted })
   process.on('SIGTERM', () => consumer.disconnect().then(() => process.exit(0)))
   await consumer.connect()
   await consumer.subscribe({ topic, fromBeginning: true })

@@ -27,7 +27,7 @@ type client interface {
 	create() error
 	produce(codec string, records iter.Seq[record]) error
 	consume(n int) error
-	member(ctx context.Context, session time.Duration) error
+	member(ctx context.Context, session time.Duration, isolation string) error
 	login(mechanism, user, password, caFile string) error
 }
 
@@ -79,7 +79,7 @@ func run(c client, command string, args []string) error {
 	case "member":
 		ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 		defer stop()
-		return c.member(ctx, time.Duration(number(args[0]))*time.Millisecond)
+		return c.member(ctx, time.Duration(number(args[0]))*time.Millisecond, args[1])
 	case "login":
 		return c.login(args[0], args[1], args[2], args[3])
 	}

@@ -110,9 +110,11 @@ func (c ibm) consume(n int) error {
 	return nil
 }
 
-func (c ibm) member(ctx context.Context, session time.Duration) error {
+func (c ibm) member(ctx context.Context, session time.Duration, isolation string) error {
 	config := sarama.NewConfig()
-	config.Consumer.IsolationLevel = sarama.ReadCommitted
+	if isolation == "read_committed" {
+		config.Consumer.IsolationLevel = sarama.ReadCommitted
+	}
 	config.Consumer.Offsets.Initial = sarama.OffsetOldest
 	config.Consumer.Offsets.AutoCommit.Interval = heartbeat
 	config.Consumer.Group.Session.Timeout = session

@@ -29,7 +29,7 @@ public class Client {
             case "create" -> create(topic);
             case "produce" -> produce(topic, args[3]);
             case "consume" -> consume(topic, Integer.parseInt(args[3]));
-            case "member" -> member(topic, args[3]);
+            case "member" -> member(topic, args[3], args[4]);
             case "transform" -> transform(args[2], args[3]);
             case "login" -> login(topic, args[3], args[4], args[5], args[6]);
             case "warm-up" -> warmUp(topic);
@@ -81,11 +81,11 @@ public class Client {
     }
 
     /** See members_test.go. */
-    static void member(String topic, String sessionMillis) {
+    static void member(String topic, String sessionMillis, String isolation) {
         // A test that fails shows this log.
         System.setProperty("org.slf4j.simpleLogger.log.org.apache.kafka.clients.consumer.internals.ConsumerCoordinator", "info");
         settings.putAll(Map.of("group.id", topic, "auto.offset.reset", "earliest", "session.timeout.ms", sessionMillis,
-            "heartbeat.interval.ms", "200", "auto.commit.interval.ms", "200", "isolation.level", "read_committed"));
+            "heartbeat.interval.ms", "200", "auto.commit.interval.ms", "200", "isolation.level", isolation));
         try (var consumer = newConsumer()) {
             sun.misc.Signal.handle(new sun.misc.Signal("TERM"), signal -> consumer.wakeup());
             consumer.subscribe(List.of(topic));

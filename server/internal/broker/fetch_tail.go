@@ -1,0 +1,70 @@
+package broker
+
+import (
+	"slices"
+
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// trimTail implements [FetchOptions.TrimTail] for a partition of the answer. If the server cannot spare the memory, the last batch
+// stays as it is, which is also valid.
+func (f *Fetch) trimTail(p *Fetched) {
+	if len(p.Batches) == 0 || p.Next < p.Until {
+		return
+	}
+	tail := &p.Batches[len(p.Batches)-1]
+	header, _ := batch.ParseHeader(tail.Body) // the log has verified the batch
+	if header.Count-1 == header.LastOffsetDelta {
+		return // it has lost no record
+	}
+	last, known := f.lastRecord(tail)
+	if !known {
+		return
+	}
+	if last < p.Offset { // so it is the only batch
+		f.count(p, -p.Bytes)
+		p.Batches = nil
+		p.records = 0
+		return
+	}
+	// A client that would have to wait at the gap passes it sooner with the whole batch.
+	delta := int32(last - tail.Offset)
+	if delta < header.LastOffsetDelta && !f.options.WaitAtGap {
+		f.shorten(tail, delta)
+	}
+}
+
+// lastRecord returns the offset of the last record of a batch, unless there is no memory to decompress the batch.
+func (f *Fetch) lastRecord(b *storage.PartitionBatch) (last uint64, known bool) {
+	account := f.caller.Meter.Account
+	memory := int64(DecompressedSize(b.Body))
+	if !account.TryTakeSpare(memory) {
+		return 0, false
+	}
+	defer f.caller.Meter.Yield() // a fetch can have such a batch in each partition
+	defer account.GiveBack(memory)
+	records, err := batch.Open(b.Body, b.Offset, storage.MaxDecompressedBytes)
+	if err != nil {
+		return 0, false // the client will report the malformed batch
+	}
+	for {
+		offset, found, err := records.Skip()
+		if err != nil || !found {
+			return last, err == nil
+		}
+		last = offset
+	}
+}
+
+// shorten replaces a batch with a copy that ends at an earlier offset, unless there is no memory for the copy.
+func (f *Fetch) shorten(b *storage.PartitionBatch, lastOffsetDelta int32) {
+	if !f.caller.Meter.Account.TryTakeSpare(int64(len(b.Body))) {
+		return
+	}
+	f.memory += len(b.Body)
+	f.paid += len(b.Body)
+	b.Body = slices.Clone(b.Body)
+	batch.SetLastOffsetDelta(b.Body, lastOffsetDelta)
+	b.Checksum = batch.Checksum(b.Body)
+}
