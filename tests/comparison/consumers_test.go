@@ -356,6 +356,7 @@ func TestTxnConsumerCommit(t *testing.T) {
 			r := p.commitOffset(s.name("g"), 1, orders, partition)
 			r.MemberID, r.Generation = member, epoch
 			s.expect(name, s.retry(r))
+			s.with(kmsg.TxnOffsetCommit, 5, func() { s.expect(name+", version 5", s.retry(r)) }) // it has other error codes
 		})
 	})
 }

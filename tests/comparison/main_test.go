@@ -102,7 +102,7 @@ type target struct {
 }
 
 // newestCompared leaves out versions that Zue does not offer. Only brokers send later versions of AddPartitionsToTxn.
-var newestCompared = map[kmsg.Key]int16{kmsg.AddPartitionsToTxn: 3, kmsg.TxnOffsetCommit: 5}
+var newestCompared = map[kmsg.Key]int16{kmsg.AddPartitionsToTxn: 3}
 
 // newTarget waits until a server serves topics and groups.
 func newTarget(t *testing.T, u *setup, address string) *target {

@@ -221,6 +221,7 @@ func TestTxnOffsetCommit(t *testing.T) {
 		p.try("unknown name", p.renamed(s.name("missing")).commitOffset(group, 1, orders, 0))
 		p.try("empty name", p.renamed("").commitOffset(group, 1, orders, 0))
 		p.try("unknown topic", p.commitOffset(group, 1, s.missing(), 0))
+		p.try("topic without a name and an id", p.commitOffset(group, 1, topic{}, 0))
 		p.try("no partitions", p.commitOffset(group, 1, orders))
 		p.try("unknown partition, wrong epoch", p.shifted(1).commitOffset(group, 1, orders, 0, 3))
 		p.try("no transaction, wrong generation", by(group, "", nil, 1))
@@ -250,7 +251,7 @@ func TestTxnOffsetCommit(t *testing.T) {
 		p.try("no member, with a generation", by(members, "", nil, m.generation))
 		p.try("stranger", by(members, "stranger", nil, m.generation))
 		p.try("stranger with the instance id", by(members, "stranger", instance, m.generation))
-		p.finish(s.version, commit)
+		p.finish(min(s.version, 5), commit) // the newest version of EndTxn
 		s.ask("fetched", fetchOffsets(group))
 		s.inEachTxnState("commit", orders, func(name string, p, sender *transactor) { p.try(name, sender.commitOffset(group, 1, orders, 0)) })
 	})

@@ -6,7 +6,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/groups"
@@ -15,22 +14,25 @@ import (
 // TxnOffsetCommit adds offsets of a group to a transaction. Right: write on the transactional id, and read on the group and each topic.
 //
 //   - From version 5 on, it needs no AddOffsetsToTxn.
+//   - Version 6 has the ids of topics, and error codes of their own for an unknown group and a stale member epoch.
 //   - The offsets commit with the transaction, even if the group is deleted in the meantime.
 func init() {
 	register(api{
-		key: kmsg.TxnOffsetCommit, min: 0, max: 5, answer: reply(txnOffsetCommit), streaming: true,
+		key: kmsg.TxnOffsetCommit, min: 0, max: 6, answer: reply(txnOffsetCommit), streaming: true,
 		layout: []field{
-			text, text, fixed(10), fixed(4).since(3), text.since(3), text.since(3), structs(text, structs(fixed(12), fixed(4).since(2), text)),
+			text, text, fixed(10), fixed(4).since(3), text.since(3), text.since(3),
+			structs(text.until(5), fixed(16).since(6), structs(fixed(12), fixed(4).since(2), text)),
 		},
 	})
 }
 
 func txnOffsetCommit(s *session, r *kmsg.TxnOffsetCommitRequest, a *kmsg.TxnOffsetCommitResponse) error {
+	byID := r.Version >= 6
 	var offsets []coordinator.Offset
 	for _, t := range r.Topics {
 		for _, p := range t.Partitions {
 			o := groups.Offset{Next: p.Offset, Epoch: p.LeaderEpoch, Metadata: orEmpty(p.Metadata)}
-			offsets = append(offsets, coordinator.Offset{Partition: broker.Named(t.Topic, p.Partition), Offset: o})
+			offsets = append(offsets, coordinator.Offset{Partition: partitionRef(byID, t.Topic, t.TopicID, p.Partition), Offset: o})
 		}
 	}
 	in := transaction(r.TransactionalID, r.ProducerID, r.ProducerEpoch)
@@ -38,13 +40,13 @@ func txnOffsetCommit(s *session, r *kmsg.TxnOffsetCommitRequest, a *kmsg.TxnOffs
 	sender := groups.Sender{ID: r.MemberID, Instance: r.InstanceID, Generation: r.Generation}
 	refused := s.options.Coordinator.AddOffsets(&s.caller, in, r.Group, sender, offsets)
 	for _, t := range r.Topics {
-		if len(t.Partitions) == 0 && refused == nil && s.mayRead(broker.Named(t.Topic, 0)) {
+		if len(t.Partitions) == 0 && refused == nil && s.mayRead(partitionRef(byID, t.Topic, t.TopicID, 0)) {
 			continue
 		}
-		topic := kmsg.TxnOffsetCommitResponseTopic{Topic: t.Topic}
+		topic := kmsg.TxnOffsetCommitResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
 		for i, p := range t.Partitions {
 			err := cmp.Or(refused, offsets[i].Err)
-			if errors.Is(err, fault.UnknownGroup) || errors.Is(err, fault.StaleEpoch) {
+			if r.Version < 6 && (errors.Is(err, fault.UnknownGroup) || errors.Is(err, fault.StaleEpoch)) {
 				err = fault.IllegalGeneration
 			}
 			topic.Partitions = append(topic.Partitions,

@@ -19,8 +19,24 @@ One port serves Kafka's requests, Zue's own, and the [HTTP API](http.md).
 
 ## Kafka's requests
 
-These are all versions that Kafka 3.9 or 4.4 serves, except for Fetch 0 to 3. The server refuses the records of Produce 0 to 2,
+Zue serves all requests and versions that a broker of Kafka 3.9 or 4.4 offers by default, except for [the missing ones](#missing-requests).
+The server refuses the records of Produce 0 to 2,
 which have the old format. [Zue with Kafka's clients](kafka.md#what-differs-from-kafka) says where the answers differ.
+`
+
+// TestMissingVersions in tests/comparison checks this table against Kafka's responses to ApiVersions.
+const missingRequests = `
+### Missing requests
+
+| missing | why |
+|---|---|
+| Fetch 0 to 3 | their records have the format from before Kafka 0.11 |
+| AddPartitionsToTxn 4 to 5, InitializeShareGroupState, ReadShareGroupState, WriteShareGroupState, DeleteShareGroupState, ReadShareGroupStateSummary | only Kafka's brokers send them |
+| WriteTxnMarkers | a [transaction](../guides/transactions.md) ends without markers in its partitions |
+| CreateDelegationToken, RenewDelegationToken, ExpireDelegationToken, DescribeDelegationToken | Zue has no delegation tokens |
+| AlterClientQuotas | Zue has [limits](limits.md) instead of quotas |
+| AddRaftVoter, RemoveRaftVoter, UnregisterBroker, UnregisterController | [Zue's own commands](../guides/cluster.md) add and remove nodes |
+| StreamsGroupHeartbeat, StreamsGroupDescribe, StreamsGroupTopologyDescriptionUpdate | Kafka Streams works with its default, the classic group protocol |
 `
 
 const nativeHead = `
@@ -38,7 +54,7 @@ func TestRequestsReferencePage(t *testing.T) {
 		}
 		page += reference.Row(fmt.Sprint(key.Int16()), key.Name(), versions)
 	}
-	page += nativeHead + reference.Header("type", "request")
+	page += missingRequests + nativeHead + reference.Header("type", "request")
 	for i := range 256 {
 		if name, isRequest := strings.CutSuffix(wire.Type(i).String(), "_request"); isRequest {
 			// tools/docs checks the anchor, so each request needs its section in PROTOCOL.md.
