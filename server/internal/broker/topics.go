@@ -394,4 +394,3 @@ func (c *Caller) OnlyCompacted(p PartitionRef) bool {
 	policy, _, exists := c.broker.catalog.Policy(number)
 	return err == nil && exists && !policy.Delete
 }
-
