@@ -41,6 +41,7 @@ func everything() consumeOptions {
 }
 
 const formatHelp = `Standard output has only the values, each with a line feed. --json prints whole records, which "produce --json" reads.
+With --json-values, it prints values such as {"order":1} as JSON instead of as strings.
 --format takes a template with escapes, such as \n, and these placeholders:
 
 ` + recordtext.Placeholders
@@ -96,6 +97,7 @@ members with the consumer protocol.
 // addFlags adds the flags that consume and get share.
 func (o *consumeOptions) addFlags(cmd *cobra.Command) {
 	cmd.Flags().IntSliceVarP(&o.partitions, "partition", "p", nil, "read only the partitions with these `numbers`, such as 2 or 0,3")
+	cmd.Flags().Bool("json-values", false, "with --json: print values that are JSON as JSON, and not as strings")
 	cmd.Flags().StringP("format", "f", `%v\n`, "`template` for each record")
 	cmd.Flags().Lookup("format").DefValue = "" // the help would show it with other escapes
 }
@@ -106,6 +108,7 @@ func (o *consumeOptions) read(cmd *cobra.Command, json bool) error {
 	if err := cmp.Or(
 		exclusive(cmd, "json", "format"), exclusive(cmd, "all", "partition"), exclusive(cmd, "follow", "to", "until"),
 		exclusive(cmd, "group", "all", "partition", "from", "to", "since", "until", "key", "last"),
+		needs(cmd, "json-values", "json"),
 	); err != nil {
 		return err
 	}
@@ -126,7 +129,11 @@ func (o *consumeOptions) read(cmd *cobra.Command, json bool) error {
 	}
 	o.hasFrom, o.format = flags.Changed("from"), template.Append
 	if json {
-		o.format = recordtext.AppendJSON
+		values := recordtext.TextValues
+		if given(cmd, "json-values") {
+			values = recordtext.JSONValues
+		}
+		o.format = func(dst []byte, r *recordtext.Record) []byte { return recordtext.AppendJSON(dst, r, values) }
 	}
 	return nil
 }

@@ -261,7 +261,8 @@ func (o *resetOptions) wantedOffsets(ctx context.Context, c *kadm.Client, given,
 	case o.to == "latest":
 		return ends, nil
 	case isTime:
-		return checkListed(c.ListOffsetsAfterMilli(ctx, max(at.UnixMilli(), 0), ends.TopicsSet().Topics()...))
+		roundedUp := at.Add(time.Millisecond - time.Nanosecond).UnixMilli()
+		return checkListed(c.ListOffsetsAfterMilli(ctx, max(roundedUp, 0), ends.TopicsSet().Topics()...))
 	case o.to != "":
 		offset, err := strconv.ParseInt(o.to, 10, 64)
 		ends.Each(func(p kadm.Offset) { wanted.AddOffset(p.Topic, p.Partition, offset, -1) })

@@ -58,7 +58,7 @@ func (a *app) produceCommand() *cobra.Command {
 Kafka's Java client. Records without a key are spread over the partitions.
 
 With --json, each line is a record as "consume --json" prints it, of which only "value" is required. A record keeps
-its partition if <topic> has it.
+its partition if <topic> has it. The value can be a string, or JSON such as {"value":{"order":1}}.
 
 produce retries for --timeout when a connection breaks or the leader changes, and stores each record once. If it
 fails, it says which lines are stored.`,
@@ -266,6 +266,7 @@ func (p *producer) addLine(f *filler, line []byte, size int) (err error) {
 
 // partitionOf returns the partition for a record in a line, or nil if any one will do.
 func (p *producer) partitionOf(r *recordtext.Record, line uint64) (byKey *client.Partition) {
+	p.warnOfMissingPartition(r.Partition, line)
 	if p.only != nil {
 		return p.only
 	}
@@ -285,4 +286,17 @@ func (p *producer) partitionOf(r *recordtext.Record, line uint64) (byKey *client
 		p.app.warn("line %d keeps partition %d, but new records with its key go to partition %d; --repartition lets the keys choose", line, named.Index(), byKey.Index())
 	}
 	return named
+}
+
+// warnOfMissingPartition warns once if a line names a partition that the topic does not have, unless a flag overrides the lines.
+func (p *producer) warnOfMissingPartition(partition int, line uint64) {
+	if partition == recordtext.NoPartition || p.warnedOfMissing {
+		return
+	}
+	overridden := p.options.repartition || p.options.partition != recordtext.NoPartition
+	if overridden || partition < len(p.topic.Partitions()) {
+		return
+	}
+	p.warnedOfMissing = true
+	p.app.warn("line %d names partition %d, which topic %q does not have; such records go to another partition", line, partition, p.topic.Name())
 }

@@ -122,6 +122,8 @@ type producer struct {
 	only    *client.Partition // the partition of all records, or nil
 	warned  bool              // of a key that is not in its partition; belongs to the filler's goroutine
 
+	warnedOfMissing bool // of a partition that the topic does not have; belongs to the filler's goroutine
+
 	records, inputBytes atomic.Uint64 // that are stored
 
 	// The rest belongs to the sender's goroutine.

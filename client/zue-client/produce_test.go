@@ -168,8 +168,33 @@ func TestJSONRoundTrip(t *testing.T) {
 	got := lines(t, s, original+"\n{\"key\":\"k\"}\n"+original, "produce", "default", "--json")
 	require.Equal(t, exitFailed, got.code)
 	require.Contains(t, got.stdout, `"stored_lines":3,"unknown_lines":0`)
-	require.Equal(t, "zue-client: line 5: missing: \"value\"; for a tombstone, write \"value\":null\n"+
+	require.Equal(t, "zue-client: line 1 names partition 1, which topic \"default\" does not have; such records go to another partition\n"+
+		"zue-client: line 5: missing: \"value\"; for a tombstone, write \"value\":null\n"+
 		"stored: lines 1 to 3 in default/0, at offsets 0 to 2\nnot stored: line 4 and later\n", got.stderr)
+}
+
+func TestJSONValues(t *testing.T) {
+	t.Parallel()
+	s := wiretest.Start(t, wiretest.Options{})
+	const order = `{"z": 12345678901234567890.10,"a":1}`
+	input := strings.Join([]string{`{"value":` + order + `}`, `{"value":"[1,\n2]\n"}`, `{"value":"null"}`, `{"value":null}`, `{"value":"\"a\""}`}, "\n")
+	require.Equal(t, exitOK, lines(t, s, input, "produce", "default", "--json").code)
+	require.Equal(t, ok(order+"\n"), at(t, s, "consume", "default -n 1"))
+	printed := at(t, s, "consume", "default --json --json-values").stdout
+	require.Contains(t, printed, `"value":`+order)
+	require.Equal(t, exitOK, at(t, s, "topic create", "copy -p 1").code)
+	require.Equal(t, exitOK, lines(t, s, printed, "produce", "copy", "--json").code)
+	require.Equal(t, at(t, s, "consume", "default -f %V:%v,"), at(t, s, "consume", "copy -f %V:%v,"))
+}
+
+// A batch stores the differences between its timestamps, which must fit into 64 bits.
+func TestTimestampOverflow(t *testing.T) {
+	t.Parallel()
+	s := wiretest.Start(t, wiretest.Options{})
+	input := `{"value":"a","timestamp":1000}` + "\n" + `{"value":"b","timestamp":-9223372036854775808}`
+	got := lines(t, s, input, "produce", "default", "--json", "--expect-offset", "0")
+	require.Contains(t, got.stderr, "invalid timestamp -9223372036854775808: too far from 1000")
+	require.NotContains(t, got.stderr, "versions")
 }
 
 func TestExpectOffset(t *testing.T) {

@@ -18,9 +18,9 @@ var order = Record{Topic: "orders", Partition: 2, Record: batch.Record{
 
 func TestJSON(t *testing.T) {
 	require.Equal(t, `{"topic":"orders","partition":2,"offset":41,"timestamp":"2026-01-05T10:00:00.005Z","key":"17","value":"<ä> \"a\"\\\n\u0001",`+
-		`"headers":[{"key":"a","value":""},{"key_base64":"/w==","value":null}]}`+"\n", string(AppendJSON(nil, &order)))
+		`"headers":[{"key":"a","value":""},{"key_base64":"/w==","value":null}]}`+"\n", string(AppendJSON(nil, &order, TextValues)))
 	require.Equal(t, `{"topic":"t","partition":0,"offset":0,"timestamp":null,"key":null,"value_base64":"/gA=","headers":[]}`+"\n",
-		string(AppendJSON(nil, &Record{Topic: "t", Record: batch.Record{Timestamp: -1, Value: []byte{0xfe, 0}}})))
+		string(AppendJSON(nil, &Record{Topic: "t", Record: batch.Record{Timestamp: -1, Value: []byte{0xfe, 0}}}, TextValues)))
 	got, err := ParseJSON([]byte(`{"value":"v"}`), 7)
 	require.NoError(t, err)
 	require.Equal(t, Record{Partition: NoPartition, Record: batch.Record{Timestamp: 7, Value: []byte("v")}}, got)
@@ -28,23 +28,69 @@ func TestJSON(t *testing.T) {
 
 func TestInvalidJSON(t *testing.T) {
 	for line, want := range map[string]string{
-		`text`:                                   "is not the expected JSON",
-		`[]`:                                     "must be a JSON object",
-		`null`:                                   `missing: "value"`,
-		`{"key":"k"}`:                            `missing: "value"`,
-		`{"vlaue":"v"}`:                          `unknown field "vlaue"`,
-		`{"value":{}}`:                           `"value" must be a string or null`,
-		`{"key":17,"value":""}`:                  `"key" cannot be a JSON number`,
-		`{"partition":-1,"value":""}`:            `"partition":-1: must be 0 to 65535`,
-		`{"value":"","value_base64":""}`:         "both as text and as base64",
-		`{"value_base64":"!"}`:                   "base64",
-		`{"value":""}{"value":""}`:               "has text after",
-		`{"value":"","timestamp":"noon"}`:        `"timestamp":"noon": must be a time`,
-		`{"value":"","headers":[{"value":"v"}]}`: `header 1: missing: "key"`,
-		"{\"value\":\"\xff\"}":                   "is not UTF-8",
+		`text`:                                      "is not valid JSON",
+		`[]`:                                        "must be a JSON object",
+		`null`:                                      `missing: "value"`,
+		`{"key":"k"}`:                               `missing: "value"`,
+		`{"vlaue":"v"}`:                             `unknown member "vlaue"`,
+		`{"Value":"v"}`:                             `unknown member "Value"`,
+		`{"value":"a","v\u0061lue":null}`:           `has the member "value" twice`,
+		`{"value":{"a":1,"a":2}}`:                   `has the member "a" twice`,
+		`{"value":"\ud83d"}`:                        "surrogate",
+		`{"value":["\ude00\ud83d"]}`:                "surrogate",
+		`{"key":"\udc00","value":""}`:               "surrogate",
+		`{"headers":[{"key":"\ud83dx"}]}`:           "surrogate",
+		`{"value_base64":"QR=="}`:                   "base64",
+		`{"value_base64":"QQ\n=="}`:                 "line breaks",
+		`{"value":[2],"value_exact":"[1]\n"}`:       "is not the JSON of",
+		`{"value":null,"value_exact":"null"}`:       "is not the JSON of",
+		`{"partition":1.00000000000000000001}`:      "not a whole number",
+		`{"partition":1e-999999}`:                   "not a whole number",
+		`{"timestamp":9223372036854775808}`:         "fits into 64 bits",
+		`{"timestamp":"2026-01-05T10:00:00.0001Z"}`: "only milliseconds",
+		`{"timestamp":"1969-12-31T23:59:59.999Z"}`:  "is reserved",
+		`{"key":17,"value":""}`:                     `"key" cannot be a JSON number`,
+		`{"partition":-1,"value":""}`:               `"partition":-1: must be 0 to 65535`,
+		`{"value":"","value_base64":""}`:            "both as text and as base64",
+		`{"value_base64":"!"}`:                      "base64",
+		`{"value":""}{"value":""}`:                  "after top-level value",
+		`{"value":"","timestamp":"noon"}`:           `"timestamp":"noon": must be a time`,
+		`{"value":"","headers":[{"value":"v"}]}`:    `header 1: missing: "key"`,
+		"{\"value\":\"\xff\"}":                      "is not UTF-8",
 	} {
 		_, err := ParseJSON([]byte(line), 0)
 		require.ErrorContains(t, err, want, line)
+	}
+}
+
+// jsonValues has stored values, and what follows "value": in the format JSONValues.
+var jsonValues = map[string]string{
+	`{"z": 1.10,"a":"\u00e9"}`: `{"z": 1.10,"a":"\u00e9"}`,
+	`12345678901234567890123`:  `12345678901234567890123`,
+	`false`:                    `false`,
+	" [1,\r\n2]\n":             `[1,2],"value_exact":" [1,\r\n2]\n"`,
+	`"text"`:                   `"\"text\""`,
+	`null`:                     `"null"`,
+	` null`:                    `" null"`,
+	``:                         `""`,
+	`007`:                      `"007"`,
+	`1,"key":2`:                `"1,\"key\":2"`,
+	`["\ud83d"]`:               `"[\"\\ud83d\"]"`,
+	`{"a":1,"a":2}`:            `"{\"a\":1,\"a\":2}"`,
+}
+
+func TestJSONValues(t *testing.T) {
+	for value, want := range jsonValues {
+		line := AppendJSON(nil, &Record{Record: batch.Record{Value: []byte(value)}}, JSONValues)
+		require.Contains(t, string(line), `"value":`+want+`,"headers"`)
+	}
+}
+
+func TestExactTimestamps(t *testing.T) {
+	for text, want := range map[string]int64{`9007199254740993.0`: 9007199254740993, `1.5e3`: 1500, `"1970-01-01T01:00:00.005000\u002b01:00"`: 5} {
+		got, err := ParseJSON([]byte(`{"value":"","timestamp":`+text+`}`), 0)
+		require.NoError(t, err)
+		require.Equal(t, want, got.Timestamp)
 	}
 }
 
@@ -52,6 +98,9 @@ func TestInvalidJSON(t *testing.T) {
 func FuzzRoundTrip(f *testing.F) {
 	for i, ms := range []int64{0, -1, -2, 1767607200005, 253402300799999, 253402300800000, -62167219200001, math.MaxInt64, math.MinInt64} {
 		f.Add([]byte("\xff\u2028"[:i%5]), []byte("\x00\"\\\t\x7f\ufffd"[:i]), ms, uint8(i))
+	}
+	for value := range jsonValues {
+		f.Add([]byte(value), []byte(value), int64(1), uint8(0))
 	}
 	f.Fuzz(func(t *testing.T, key, value []byte, ms int64, nulls uint8) {
 		want := Record{Partition: 3, Record: batch.Record{Timestamp: ms}}
@@ -62,11 +111,14 @@ func FuzzRoundTrip(f *testing.F) {
 			want.Value = append([]byte{}, value...)
 		}
 		want.Headers = []batch.RecordHeader{{Key: append([]byte{}, value...), Value: want.Key}}
-		line := AppendJSON(nil, &want)
-		require.True(t, json.Valid(line), "%s", line)
-		got, err := ParseJSON(line, 5)
-		require.NoError(t, err)
-		require.Equal(t, want, got)
+		for _, format := range []ValueFormat{TextValues, JSONValues} {
+			line := AppendJSON(nil, &want, format)
+			require.True(t, json.Valid(line), "%s", line)
+			require.Equal(t, len(line)-1, bytes.IndexAny(line, "\r\n"))
+			got, err := ParseJSON(line, 5)
+			require.NoError(t, err)
+			require.Equal(t, want, got)
+		}
 		_, _ = ParseJSON(value, 0) // these must not panic
 		_, _ = ParseTemplate(string(value))
 	})
@@ -96,7 +148,7 @@ func BenchmarkAppendJSON(b *testing.B) {
 	r := order
 	r.Value = []byte(`{"customer":17,"item":"a book","price":12.5}`)
 	for b.Loop() {
-		line = AppendJSON(line[:0], &r)
+		line = AppendJSON(line[:0], &r, TextValues)
 	}
 }
 
@@ -106,10 +158,10 @@ func TestSpill(t *testing.T) {
 		Key: bytes.Repeat([]byte{0xff}, 100_000), Value: bytes.Repeat([]byte("\x00é"), 100_000), Headers: make([]batch.RecordHeader, 5000),
 	}}
 	text := []byte("{")
-	rest := AppendMembers(nil, r, func(piece []byte) ([]byte, bool) {
+	rest := AppendMembers(nil, r, TextValues, func(piece []byte) ([]byte, bool) {
 		require.Less(t, len(piece), 20<<10)
 		text = append(text, piece...)
 		return nil, false
 	})
-	require.True(t, string(AppendJSON(nil, r)) == string(text)+string(rest)+"}\n")
+	require.True(t, string(AppendJSON(nil, r, TextValues)) == string(text)+string(rest)+"}\n")
 }

@@ -115,7 +115,8 @@ func (c *checker) checkRecords(section []byte, h Header) error {
 		case r.offsetDelta < next || r.offsetDelta > int64(h.LastOffsetDelta):
 			return fmt.Errorf("%w: record %d has the offset delta %d", ErrMalformed, i, r.offsetDelta)
 		case stamp < h.BaseTimestamp != (r.timestampDelta < 0):
-			return fmt.Errorf("%w: timestamp of record %d overflows", ErrMalformed, i)
+			return fmt.Errorf("%w: %w %d: too far from %d, the first timestamp of its batch; append the records separately",
+				ErrMalformed, ErrTimestamp, stamp, h.BaseTimestamp)
 		case r.end-at > longest && recordLength(section, at) > longest:
 			return fmt.Errorf("%w: record %d has %d bytes after decompression, but max.decompressed.message.bytes is %d",
 				ErrTooLarge, i, recordLength(section, at), longest)

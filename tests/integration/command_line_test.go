@@ -89,7 +89,7 @@ func TestRecordsGuide(t *testing.T) {
 	t.Parallel()
 	sh := clientShell(t)
 	blocks := strings.Split(document(t, "docs/guides/records.md"), "```console")[1:]
-	require.Len(t, blocks, 3)
+	require.Len(t, blocks, 4)
 	for _, block := range blocks {
 		block, _, _ = strings.Cut(block, "\n```")
 		for _, step := range strings.Split(block, "\n$ ")[1:] {

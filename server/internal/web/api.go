@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"net/url"
 	"reflect"
 	"strings"
 	"sync"
@@ -15,6 +14,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
+	"github.com/zue-log/zue/internal/recordtext"
 	"github.com/zue-log/zue/server/internal/fault"
 )
 
@@ -28,8 +28,9 @@ const (
 
 // addAPI adds the operations under /v1, and their description.
 func (s *Server) addAPI() {
+	strictJSON := huma.Format{Marshal: huma.DefaultJSONFormat.Marshal, Unmarshal: recordtext.Decode}
 	api := humago.New(s.routes, huma.Config{
-		OpenAPI: describeAPI(), Formats: map[string]huma.Format{jsonType: huma.DefaultJSONFormat, "json": huma.DefaultJSONFormat},
+		OpenAPI: describeAPI(), Formats: map[string]huma.Format{jsonType: strictJSON, "json": strictJSON},
 		RejectUnknownQueryParameters: true, Transformers: []huma.Transformer{keepViolations},
 	})
 	addAppends(api)
@@ -144,34 +145,18 @@ func register[In, Out any](api huma.API, route, id, summary string, status int, 
 	return described
 }
 
-// prepare adds rules to huma's. A body is JSON whatever its type, because curl -d calls it a form. A parameter must have one value,
-// because an empty value is often a variable that a script has failed to set.
+// prepare adds rules to huma's. A body is JSON whatever its type, because curl -d calls it a form.
 func prepare(ctx huma.Context, next func(huma.Context)) {
 	x := sessionOf(ctx.Context())
+	x.failure = x.checkInput()
+	if x.failure != nil {
+		return
+	}
 	if ctx.Operation().BodyReadTimeout != 0 { // huma reads the body
 		delete(x.request.Header, "Content-Type")
 		x.request.Body = io.NopCloser(bytes.NewReader(x.body))
 	}
-	if x.request.URL.RawQuery == "" {
-		next(ctx)
-		return
-	}
-	if x.failure = checkQuery(x.request.URL.RawQuery); x.failure == nil {
-		next(ctx)
-	}
-}
-
-func checkQuery(raw string) error {
-	query, err := url.ParseQuery(raw)
-	if err != nil {
-		return fault.New(fault.InvalidRequest, "query: %w", err)
-	}
-	for name, values := range query {
-		if len(values) > 1 || values[0] == "" && name != "search" {
-			return fault.New(fault.InvalidRequest, "query.%s: must occur once, and not be empty", name)
-		}
-	}
-	return nil
+	next(ctx)
 }
 
 // checkWritable returns a fault if the server refuses all changes.

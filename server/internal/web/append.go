@@ -178,6 +178,9 @@ func (e *entry) add(c *broker.Caller, a *newAppend, now int64) error {
 		case err != nil:
 			return fault.New(fault.InvalidRequest, "record %d for %s: %w", i+1, a.Topic, err)
 		case partition != recordtext.NoPartition:
+			if r.Partition != recordtext.NoPartition && r.Partition != partition {
+				return fault.New(contradiction, "record %d for %s names partition %d, but its append is for partition %d", i+1, a.Topic, r.Partition, partition)
+			}
 			r.Partition = partition
 		case r.Partition != recordtext.NoPartition:
 		case r.Key != nil:

@@ -79,7 +79,7 @@ func resetGroup(x *session, in *resetOfGroup) (out resetOffsets, err error) {
 	case notOffset == nil:
 		r.Offset = offset
 	case notTime == nil:
-		r.Time = new(max(at.UnixMilli(), 0))
+		r.Time = new(firstTimestampFrom(at))
 	default:
 		return out, fault.New(fault.InvalidRequest, "body.to: %w", notTime)
 	}

@@ -38,8 +38,10 @@ func (e *endsError) Unwrap() error { return e.error }
 
 // Kinds of faults that only HTTP has.
 const (
-	unknownPath   fault.Kind = "unknown path"
-	unknownMethod fault.Kind = "unknown method"
+	unknownPath         fault.Kind = "unknown path"
+	unknownMethod       fault.Kind = "unknown method"
+	unsupportedEncoding fault.Kind = "unsupported encoding"
+	contradiction       fault.Kind = "contradicting parameters"
 )
 
 // problemType is a type of problem, and the kinds of faults that have it.
@@ -63,9 +65,10 @@ var problemTypes = []problemType{
 	{"group-not-empty", http.StatusConflict, "The group has members", []fault.Kind{fault.GroupNotEmpty}},
 	{"invalid-receipt", http.StatusConflict, "A receipt is not valid", []fault.Kind{fault.NotLocked}},
 	{"too-large", http.StatusRequestEntityTooLarge, "The request is too large", []fault.Kind{fault.TooLarge, fault.CommitTooLarge}},
-	{"refused", http.StatusUnprocessableEntity, "The rules for topics refuse this", []fault.Kind{
+	{"unsupported-encoding", http.StatusUnsupportedMediaType, "The body is not uncompressed UTF-8", []fault.Kind{unsupportedEncoding}},
+	{"refused", http.StatusUnprocessableEntity, "The request is well-formed, but breaks a rule", []fault.Kind{
 		fault.InvalidRecord, fault.NoKey, fault.InvalidTimestamp, fault.InvalidTopic, fault.InvalidPartitions, fault.InvalidSetting, fault.InvalidGroup,
-		fault.InvalidAcknowledgement, fault.Importing,
+		fault.InvalidAcknowledgement, fault.Importing, contradiction,
 	}},
 	{"unavailable", http.StatusServiceUnavailable, "The node cannot do this now", []fault.Kind{
 		fault.NotLeader, fault.NotEnoughReplicas, fault.Overloaded, fault.SearchTooLong, fault.NotCoordinator, fault.CoordinatorUnavailable, fault.GroupFull,

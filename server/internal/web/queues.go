@@ -53,6 +53,7 @@ type (
 
 type jobsOfGroup struct {
 	GroupPath
+	ValueFormat
 	Body wantedJobs
 }
 
@@ -83,7 +84,7 @@ func receive(x *session, in *jobsOfGroup) (*struct{}, error) {
 		err := p.Records(&x.caller, func(rec *batch.Record, deliveries int) {
 			receipt := receiptText(coordinator.Receipt{Holder: got.Holder, Partition: p.Number, Offset: rec.Offset})
 			out := fmt.Appendf(w.buffer(), `%s{"receipt":"%s","delivery_count":%d,"record":{`, separator, receipt, deliveries)
-			out = recordtext.AppendMembers(out, &recordtext.Record{Record: *rec, Topic: r.Topic, Partition: int(p.Index)}, w.spill)
+			out = recordtext.AppendMembers(out, &recordtext.Record{Record: *rec, Topic: r.Topic, Partition: int(p.Index)}, in.Values, w.spill)
 			w.body, separator = append(out, "}}"...), ",\n"
 		})
 		if err != nil && separator == "" { // otherwise the answer has begun, and the other locks run out

@@ -31,16 +31,22 @@ const (
 	freeWhileWaiting = 4 << 10
 )
 
+// ValueFormat is the parameter of all operations that return records. It is exported for huma.
+type ValueFormat struct {
+	Values recordtext.ValueFormat `query:"values" enum:"text,json" default:"text" doc:"json returns a value that is a JSON object, array, number or boolean as JSON, and not as a string."`
+}
+
 // Selection has the parameters of a read. It is exported for huma.
 type Selection struct {
+	ValueFormat
 	Partition   optional[uint16]    `query:"partition" doc:"Only this partition. By default, all are read in the order of the log."`
-	LastEventID string              `header:"Last-Event-ID" pattern:"^[A-Za-z0-9_-]{32}$" doc:"Like cursor. The first of Last-Event-ID, cursor, offset, since and from that is given says where the read begins."`
+	LastEventID string              `header:"Last-Event-ID" pattern:"^[A-Za-z0-9_-]{32}$" doc:"Like cursor. It overrides cursor, and both override offset, since and from, of which only one may be given."`
 	Cursor      string              `query:"cursor" pattern:"^[A-Za-z0-9_-]{32}$" patternDescription:"a cursor of an earlier answer" doc:"From an earlier read of the same topics and partition, on any node."`
 	Offset      optional[int64]     `query:"offset" minimum:"0" doc:"Unless it is 0, it needs partition if there are several."`
 	Since       optional[time.Time] `query:"since" doc:"The first record with at least this timestamp."`
 	From        string              `query:"from" enum:"start,end" doc:"The default is start, or end with order=newest."`
-	Order       string              `query:"order" enum:"oldest,newest" default:"oldest" doc:"newest reads backwards. A stream always reads forwards."`
-	Limit       int                 `query:"limit" minimum:"1" maximum:"10000" default:"100" doc:"An answer also ends after 16 MiB, or a second of work. A stream has no limit."`
+	Order       string              `query:"order" enum:"oldest,newest" default:"oldest" doc:"newest reads backwards. A stream cannot do that."`
+	Limit       int                 `query:"limit" minimum:"1" maximum:"10000" default:"100" doc:"An answer also ends after 16 MiB, or a second of work. A stream cannot have a limit."`
 	Wait        string              `query:"wait" pattern:"^[0-9]{1,6}([.][0-9]{1,3})?(ms|s|m)?$" patternDescription:"seconds, or a duration such as 500ms" doc:"How long to wait for the first record, such as 30 or 500ms. At most a minute counts."`
 	Search      string              `query:"search" maxLength:"1024" doc:"Only records whose key, value or headers contain this text. The case of ASCII letters does not matter."`
 	Cut         optional[uint16]    `query:"cut" doc:"Shortens keys, values and headers to this many bytes, and to 20 headers."`
@@ -94,6 +100,9 @@ type read struct {
 // read answers with a page of records, or follows the topics.
 func (x *session) read(topics []string, s *Selection) (err error) {
 	r := &read{session: x, Selection: s, search: newSearch(s.Search), headMemory: x.Meter.Taken()}
+	if err := r.checkParameters(); err != nil {
+		return err
+	}
 	partition := broker.AllPartitions
 	if s.Partition.set {
 		partition = int(s.Partition.value)
@@ -111,6 +120,26 @@ func (x *session) read(topics []string, s *Selection) (err error) {
 	return r.page(backward)
 }
 
+// checkParameters refuses parameters that the read would have to ignore. A cursor may accompany another position, because clients
+// add it to the URL of their first request.
+func (r *read) checkParameters() error {
+	positions := 0
+	for _, given := range []bool{r.Offset.set, r.Since.set, r.From != ""} {
+		if given {
+			positions++
+		}
+	}
+	switch {
+	case positions > 1:
+		return fault.New(contradiction, "offset, since and from each say where the read begins: give only one of them")
+	case r.wantsStream() && r.Order == "newest":
+		return fault.New(contradiction, "order=newest: a stream only reads forwards; use from=end to get only new records")
+	case r.wantsStream() && r.request.URL.Query().Has("limit"):
+		return fault.New(contradiction, "limit=%d: a stream cannot have a limit; close it when you have enough records", r.Limit)
+	}
+	return nil
+}
+
 // wantsStream reports whether the request asks for server-sent events.
 func (x *session) wantsStream() bool {
 	return x.request != nil && x.request.Method == http.MethodGet && strings.Contains(x.request.Header.Get("Accept"), streamType)
@@ -125,7 +154,7 @@ func (r *read) seek(backward bool) error {
 	case r.Offset.set:
 		return r.reader.SeekOffset(uint64(r.Offset.value))
 	case r.Since.set:
-		return r.reader.SeekTime(max(r.Since.value.UnixMilli(), 0))
+		return r.reader.SeekTime(firstTimestampFrom(r.Since.value))
 	case r.From == "end" || r.From == "" && backward:
 		return r.reader.SeekEnd()
 	}
@@ -288,7 +317,11 @@ func (r *read) visitor(prefix func([]byte) []byte, suffix string) broker.Visit {
 		if r.Cut.set {
 			rec.Record = cut(stored, int(r.Cut.value))
 		}
-		out := recordtext.AppendMembers(append(prefix(w.buffer()), '{'), &rec, spill)
+		values := r.Values
+		if len(rec.Value) < len(stored.Value) { // the first digits of a number would pass for another number
+			values = recordtext.TextValues
+		}
+		out := recordtext.AppendMembers(append(prefix(w.buffer()), '{'), &rec, values, spill)
 		if whole := sizeOf(stored); sizeOf(&rec.Record) < whole || len(rec.Headers) < len(stored.Headers) {
 			out = strconv.AppendInt(append(out, `,"size":`...), int64(whole), 10)
 		}

@@ -1,10 +1,14 @@
 package web
 
-import "github.com/danielgtaylor/huma/v2"
+import (
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/zue-log/zue/internal/recordtext"
+)
 
 // The JSON of records is written and read by package recordtext, so it has no Go types from which huma could derive its schemas.
 
-const base64Pattern = `^(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?$`
+const base64Pattern = `^(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=)?$`
 
 // recordSchema returns the schema of a record without the members that say where it is. The key may be missing.
 func recordSchema() *huma.Schema {
@@ -12,14 +16,19 @@ func recordSchema() *huma.Schema {
 	header.AnyOf = []*huma.Schema{hasText("key"), hasText("key_base64")}
 	s := pairSchema()
 	s.Properties["headers"] = &huma.Schema{Type: huma.TypeArray, Nullable: true, Items: header}
+	s.Properties["value_exact"] = &huma.Schema{
+		Type: huma.TypeString, Nullable: true, ReadOnly: true,
+		Description: "With values=json: the stored text, if value omits its line breaks or its outer white space. An append accepts it back unchanged.",
+	}
+	tooPrecise := &huma.Schema{Type: huma.TypeString, Pattern: recordtext.SubMillisecondPattern}
 	s.Properties["timestamp"] = &huma.Schema{
-		Description: "RFC 3339, or milliseconds since 1970. null: none. The default of a new record is now.",
-		AnyOf:       []*huma.Schema{{Type: huma.TypeString, Format: "date-time"}, {Type: huma.TypeInteger, Format: "int64"}, {Type: "null"}},
+		Description: "RFC 3339 with at most three decimals, or milliseconds since 1970. null: none. The default of a new record is now.",
+		AnyOf:       []*huma.Schema{{Type: huma.TypeString, Format: "date-time", Not: tooPrecise}, {Type: huma.TypeInteger, Format: "int64"}, {Type: "null"}},
 	}
 	return s
 }
 
-// pairSchema returns the schema of a key and a value. Each is text or base64.
+// pairSchema returns the schema of a key and a value.
 func pairSchema() *huma.Schema {
 	s := &huma.Schema{Type: huma.TypeObject, AdditionalProperties: false, Properties: map[string]*huma.Schema{}}
 	for _, name := range []string{"key", "value"} {
@@ -28,7 +37,9 @@ func pairSchema() *huma.Schema {
 			Type: huma.TypeString, Nullable: true, Pattern: base64Pattern, Description: "Instead of " + name + ", for bytes that are not UTF-8.",
 		}
 	}
-	s.Properties["value"].Description = "null is a tombstone."
+	s.Properties["value"] = &huma.Schema{
+		Description: "A string stands for its content, and null for a tombstone. Any other JSON is stored as it was sent, and is read as a string unless values=json.",
+	}
 	s.OneOf = []*huma.Schema{{Required: []string{"value"}}, hasText("value_base64")}
 	s.Not = &huma.Schema{AllOf: []*huma.Schema{hasText("key"), hasText("key_base64")}}
 	return s

@@ -27,9 +27,10 @@ const (
 	headFactor   = 3
 	headerMemory = 100
 	// The memory for a body, its decoded form and its answer is bodyFactor times its length, and elementMemory bytes for each
-	// element of an array or object.
+	// element of an array or object. Within the value of a record, a member needs only nameMemory bytes.
 	bodyFactor    = 5
 	elementMemory = 400
+	nameMemory    = 64
 )
 
 var (
@@ -231,21 +232,5 @@ func (x *session) readBody() error {
 		}
 	}
 	x.out.unread = false
-	return x.Meter.Take((bodyFactor-1)*len(x.body) + elementMemory*countElements(x.body))
-}
-
-// countElements returns at least the number of elements in all arrays and objects of JSON.
-func countElements(json []byte) (n int) {
-	quoted := false
-	for i := 0; i < len(json); i++ {
-		switch c := json[i]; {
-		case c == '"':
-			quoted = !quoted
-		case c == '\\':
-			i++
-		case !quoted && (c == ',' || c == '[' || c == '{'):
-			n++
-		}
-	}
-	return n
+	return x.Meter.Take((bodyFactor-1)*len(x.body) + structureMemory(x.body))
 }

@@ -233,13 +233,17 @@ func (t *topicChange) settings() (changes []broker.SettingChange) {
 type newTopic struct {
 	Name       string             `json:"name" pattern:"^[a-zA-Z0-9._-]{1,249}$" patternDescription:"up to 249 letters, digits, dots, _ and -"`
 	Partitions recordtext.Integer `json:"partitions,omitempty" nullable:"true" minimum:"1" maximum:"10000" default:"1"`
-	Settings   map[string]string  `json:"settings,omitempty" nullable:"true" maxProperties:"64" doc:"Kafka's names, such as retention.ms."`
+	Settings   map[string]*string `json:"settings,omitempty" nullable:"true" maxProperties:"64" doc:"Kafka's names, such as retention.ms. null is the default."`
 }
 
 func createTopic(x *session, in *withBody[newTopic]) error {
 	change := broker.Change{Op: wire.CreateTopic, Name: in.Body.Name, Partitions: uint32(in.Body.Partitions)}
 	for _, name := range slices.Sorted(maps.Keys(in.Body.Settings)) {
-		change.Settings = append(change.Settings, broker.SettingChange{Name: name, Value: in.Body.Settings[name]})
+		value := in.Body.Settings[name]
+		if value == nil { // the default, as in a change of the topic
+			continue
+		}
+		change.Settings = append(change.Settings, broker.SettingChange{Name: name, Value: *value})
 	}
 	if err := x.change(change, false); err != nil {
 		return err

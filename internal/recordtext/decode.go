@@ -1,0 +1,142 @@
+package recordtext
+
+import (
+	"bytes"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"math/big"
+	"regexp"
+	"strconv"
+	"time"
+	"unicode/utf8"
+
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
+)
+
+// Decode decodes text that has exactly one JSON object. It refuses what encoding/json would change or ignore: invalid UTF-8, half
+// of a surrogate pair, a repeated member, and a member that is unknown or in the wrong case. Its errors are predicates, such as
+// "is not UTF-8".
+func Decode(text []byte, object any) error {
+	err := json.Unmarshal(text, object, json.RejectUnknownMembers(true))
+	if err == nil {
+		return nil
+	}
+	if !utf8.Valid(text) {
+		return errors.New(`is not UTF-8: write such bytes as "key_base64" or "value_base64"`)
+	}
+	if syntax, ok := errors.AsType[*jsontext.SyntacticError](err); ok {
+		if errors.Is(err, jsontext.ErrDuplicateName) {
+			return fmt.Errorf("has the member %.100q twice", syntax.JSONPointer.LastToken())
+		}
+		return fmt.Errorf("is not valid JSON after %d bytes: %w", syntax.ByteOffset, syntax.Err)
+	}
+	if mismatch, ok := errors.AsType[*json.SemanticError](err); ok {
+		return describeMismatch(mismatch)
+	}
+	return err
+}
+
+var kindNames = map[jsontext.Kind]string{'f': "boolean", 't': "boolean", '"': "string", '0': "number", '{': "object", '[': "array"}
+
+// describeMismatch rewords an error about valid JSON, whose own text names Go's types.
+func describeMismatch(e *json.SemanticError) error {
+	if e.JSONPointer == "" {
+		return errors.New("must be a JSON object")
+	}
+	path := e.JSONPointer[1:]
+	switch {
+	case errors.Is(e.Err, json.ErrUnknownName):
+		return fmt.Errorf("has the unknown member %.100q", path)
+	case e.Err != nil:
+		return fmt.Errorf("%.100q: %w", path, e.Err)
+	}
+	return fmt.Errorf("%.100q cannot be a JSON %s", path, kindNames[e.JSONKind])
+}
+
+// base64Text is bytes in canonical base64 (RFC 4648): with padding, without line breaks, and without stray bits in the last digit.
+type base64Text []byte
+
+var strictBase64 = base64.StdEncoding.Strict()
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (b *base64Text) UnmarshalText(text []byte) (err error) {
+	if bytes.ContainsAny(text, "\r\n") { // even the strict decoder skips them
+		return errors.New("base64 must not have line breaks")
+	}
+	*b, err = strictBase64.AppendDecode([]byte{}, text)
+	return err
+}
+
+// Integer is a whole number in JSON. As in JSON Schema, it may be written like 5.0 or 5e3. It is never rounded.
+type Integer int64
+
+// shortNumber matches the numbers for which exact arithmetic is cheap, unlike for 1e999999.
+var shortNumber = regexp.MustCompile(`^-?\d{1,40}(\.\d{1,40})?([eE][+-]?\d{1,3})?$`)
+
+// UnmarshalJSON implements json.Unmarshaler.
+func (n *Integer) UnmarshalJSON(text []byte) error {
+	if string(text) == "null" {
+		return nil
+	}
+	if whole, err := strconv.ParseInt(string(text), 10, 64); err == nil {
+		*n = Integer(whole)
+		return nil
+	}
+	if shortNumber.Match(text) {
+		exact, _ := new(big.Rat).SetString(string(text)) // the pattern has checked the syntax
+		if exact.IsInt() && exact.Num().IsInt64() {
+			*n = Integer(exact.Num().Int64())
+			return nil
+		}
+	}
+	return fmt.Errorf("%.50s is not a whole number that fits into 64 bits", text)
+}
+
+// SubMillisecondPattern matches a time that is more precise than the timestamp of a record can be.
+const SubMillisecondPattern = `[.,][0-9]{3}0*[1-9]`
+
+var subMillisecond = regexp.MustCompile(SubMillisecondPattern)
+
+// parseTimestamp returns the member "timestamp" in milliseconds, or now if the member is missing.
+func parseTimestamp(raw jsontext.Value, now int64) (int64, error) {
+	if raw == nil {
+		return now, nil
+	}
+	switch raw.Kind() {
+	case 'n':
+		return noTimestamp, nil
+	case '0':
+		var ms Integer
+		if err := ms.UnmarshalJSON(raw); err != nil {
+			return 0, fmt.Errorf(`"timestamp": %w: write milliseconds since 1970`, err)
+		}
+		return int64(ms), nil
+	}
+	var t time.Time
+	switch {
+	case json.Unmarshal(raw, &t) != nil:
+		return 0, fmt.Errorf(`"timestamp":%.50s: must be a time such as "2026-01-05T10:00:00Z", or milliseconds since 1970`, raw)
+	case subMillisecond.Match(bytesOf(raw)):
+		return 0, fmt.Errorf(`"timestamp":%.50s: a record stores only milliseconds, so write at most three decimals`, raw)
+	case t.UnixMilli() == noTimestamp:
+		return 0, fmt.Errorf(`"timestamp":%.50s: this time is reserved for records without a timestamp: write null`, raw)
+	}
+	return t.UnixMilli(), nil
+}
+
+// bytesOf returns the bytes for which a valid JSON value stands: nil for null, the content of a string, and the text of any
+// other value. The result may point into raw.
+func bytesOf(raw jsontext.Value) []byte {
+	switch {
+	case raw.Kind() == 'n':
+		return nil
+	case raw.Kind() != '"':
+		return raw
+	case bytes.IndexByte(raw, '\\') < 0:
+		return raw[1 : len(raw)-1]
+	}
+	content, _ := jsontext.AppendUnquote(make([]byte, 0, len(raw)), raw) // Decode has checked the string
+	return content
+}

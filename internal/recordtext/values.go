@@ -1,0 +1,64 @@
+package recordtext
+
+import (
+	"bytes"
+
+	"github.com/go-json-experiment/json/jsontext"
+)
+
+// ValueFormat says how the value of a record is written in JSON. The log stores only bytes, so the reader has to choose.
+type ValueFormat string
+
+const (
+	// TextValues writes each value as a string, or in base64.
+	TextValues ValueFormat = "text"
+	// JSONValues embeds a value that is a JSON object, array, number or boolean, and writes all others like TextValues.
+	JSONValues ValueFormat = "json"
+)
+
+// maxCheckedForRepeats is the length, in bytes, of the longest value in which embeddable looks for repeated members. That search
+// can need several times the memory of the value.
+const maxCheckedForRepeats = 1 << 20
+
+// embeddable reports whether a value can stand in a record's object without quotes. A JSON string cannot, because it would be
+// mistaken for its content, and null would be mistaken for a tombstone.
+func embeddable(value jsontext.Value) bool {
+	if kind := value.Kind(); kind == '"' || kind == 'n' {
+		return false
+	}
+	return value.IsValid(jsontext.AllowDuplicateNames(len(value) > maxCheckedForRepeats))
+}
+
+// appendValueMembers appends the members for the value of a record.
+func appendValueMembers(dst, value []byte, format ValueFormat, spill Spill) []byte {
+	if format != JSONValues || !embeddable(value) {
+		return appendMember(dst, "value", value, spill)
+	}
+	trimmed := bytes.TrimSpace(value)
+	dst = appendPieces(append(dst, `"value":`...), trimmed, appendWithoutLineBreaks, spill)
+	lostWhiteSpace := len(trimmed) < len(value) || bytes.ContainsAny(value, "\r\n")
+	if lostWhiteSpace {
+		dst = appendMember(append(dst, ','), "value_exact", value, spill)
+	}
+	return dst
+}
+
+// appendWithoutLineBreaks keeps a record on one line. In valid JSON, line breaks occur only between tokens.
+func appendWithoutLineBreaks(dst, text []byte) []byte {
+	for _, c := range text {
+		if c != '\r' && c != '\n' {
+			dst = append(dst, c)
+		}
+	}
+	return dst
+}
+
+// sameTokens reports whether two texts are valid JSON, and differ at most in their white space.
+func sameTokens(a, b jsontext.Value) bool {
+	a = a.Clone()
+	b = b.Clone()
+	if a.Compact() != nil || b.Compact() != nil {
+		return false
+	}
+	return bytes.Equal(a, b)
+}

@@ -1,0 +1,121 @@
+package web
+
+import (
+	"bytes"
+	"mime"
+	"net/http"
+	"net/url"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/zue-log/zue/server/internal/fault"
+)
+
+// checkInput refuses a request of which the server would otherwise ignore or misread a part.
+func (x *session) checkInput() error {
+	r := x.request
+	if !utf8.ValidString(r.URL.Path) { // a name reaches the leader as JSON, which would replace these bytes
+		return fault.New(fault.InvalidRequest, "path %.250q: must be UTF-8", r.URL.Path)
+	}
+	for _, name := range []string{"Authorization", "Last-Event-Id"} {
+		if len(r.Header[name]) > 1 {
+			return fault.New(fault.InvalidRequest, "header %s: must occur at most once", name)
+		}
+	}
+	if err := checkQuery(r.URL.RawQuery); err != nil {
+		return err
+	}
+	if len(x.body) == 0 {
+		return nil
+	}
+	if r.Method != http.MethodPost && r.Method != http.MethodPatch {
+		return fault.New(fault.InvalidRequest, "a %s request must not have a body", r.Method)
+	}
+	return checkEncoding(r.Header)
+}
+
+// checkQuery checks that each parameter has one value. An empty value is often a variable that a script has failed to set.
+func checkQuery(raw string) error {
+	if raw == "" {
+		return nil
+	}
+	query, err := url.ParseQuery(raw)
+	if err != nil {
+		return fault.New(fault.InvalidRequest, "query: %w", err)
+	}
+	for name, values := range query {
+		if len(values) > 1 || values[0] == "" && name != "search" {
+			return fault.New(fault.InvalidRequest, "query.%s: must occur once, and not be empty", name)
+		}
+		if !utf8.ValidString(values[0]) {
+			return fault.New(fault.InvalidRequest, "query.%s: must be UTF-8", name)
+		}
+	}
+	return nil
+}
+
+// checkEncoding refuses a body that is declared to be anything but uncompressed UTF-8.
+func checkEncoding(header http.Header) error {
+	for _, encoding := range header["Content-Encoding"] {
+		if !strings.EqualFold(encoding, "identity") {
+			return fault.New(unsupportedEncoding, "header Content-Encoding %.50q: send the body uncompressed, without this header", encoding)
+		}
+	}
+	for _, contentType := range header["Content-Type"] {
+		if !strings.Contains(contentType, ";") {
+			continue
+		}
+		_, parameters, err := mime.ParseMediaType(contentType)
+		if err != nil {
+			return fault.New(fault.InvalidRequest, "header Content-Type %.100q: %w", contentType, err)
+		}
+		switch charset := parameters["charset"]; strings.ToLower(charset) {
+		case "", "utf-8", "utf8", "us-ascii":
+		default:
+			return fault.New(unsupportedEncoding, "charset %.50q: send the body as UTF-8", charset)
+		}
+	}
+	return nil
+}
+
+// firstTimestampFrom returns the earliest timestamp, in milliseconds, that is not before a time. The log cannot search before 1970.
+func firstTimestampFrom(t time.Time) int64 {
+	return max(t.Add(time.Millisecond-time.Nanosecond).UnixMilli(), 0)
+}
+
+// structureMemory estimates the bytes that decoding needs for the arrays and objects of a body. The value of a record is only
+// validated, which needs memory for its depth and for the names of its members, but not for each element.
+func structureMemory(body []byte) int {
+	var elements, namesInValues, deepest int
+	depth := 0 // within a value; 0 outside of values
+	quoted := false
+	for i := 0; i < len(body); i++ {
+		c := body[i]
+		opens := c == '[' || c == '{'
+		switch {
+		case c == '"':
+			quoted = !quoted
+		case c == '\\':
+			i++
+		case quoted:
+		case opens && (depth > 0 || precedesValue(body[:i])):
+			depth++
+			deepest = max(deepest, depth)
+		case depth == 0:
+			if opens || c == ',' {
+				elements++
+			}
+		case c == ']' || c == '}':
+			depth--
+		case c == ':':
+			namesInValues++
+		}
+	}
+	return (elements+deepest)*elementMemory + namesInValues*nameMemory
+}
+
+// precedesValue reports whether JSON ends with the name of the member "value".
+func precedesValue(text []byte) bool {
+	return bytes.HasSuffix(bytes.TrimRight(text, ": \t\r\n"), []byte(`"value"`))
+}
