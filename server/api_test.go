@@ -311,7 +311,7 @@ func TestAPILargestRecord(t *testing.T) {
 	require.Contains(t, a.want(http.StatusOK, "GET /v1/topics/default/records?order=newest&cut=1", ""), fmt.Sprintf(`"value":"\u0000","headers":[],"size":%d}`, size))
 }
 
-// Without a quorum, an append says that it was not applied, reads work, and the cluster's state says why.
+// Without a quorum, an append says that it was not applied, stale reads work, and the cluster's state says why.
 func TestAPIWithoutQuorum(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
@@ -331,11 +331,11 @@ func TestAPIWithoutQuorum(t *testing.T) {
 		}
 		return nil
 	})
-	require.Equal(t, []string{"before"}, a.page("/v1/topics/default/records").values())
+	require.Equal(t, []string{"before"}, a.page("/v1/topics/default/records?stale=true").values())
 	require.NotContains(t, a.want(http.StatusOK, "GET /v1/cluster", ""), `"refusing":""`)
-	a.want(http.StatusOK, "GET /v1/topics", "")
+	a.want(http.StatusOK, "GET /v1/topics?stale=true", "")
 	a.want(http.StatusServiceUnavailable, "GET /v1/groups", "")
-	a.want(http.StatusServiceUnavailable, "GET /v1/topics/unknown/records", "")
+	a.want(http.StatusServiceUnavailable, "GET /v1/topics/unknown/records?stale=true", "")
 }
 
 // A follower checks rights as the leader does. Requests of several users share the connection.

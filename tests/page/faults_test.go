@@ -64,6 +64,7 @@ func TestFaults(t *testing.T) {
 	b.checkLayout("fault-no-quorum-groups")
 	b.click("Topics")
 	b.seeColumn("Records/s", "unknown", "unknown")
+	b.see("#stale", "may be outdated")
 	b.checkLayout("fault-no-quorum-topics")
 	b.click("orders")
 	b.seeColumn("Key", "order-5")

@@ -136,6 +136,12 @@ func (s *Store) catchUp(ctx context.Context, patience time.Duration) error {
 	return nil
 }
 
+// Version returns a number that changes whenever the users in this node's log change. It is 0 while the node cannot read them.
+func (s *Store) Version() uint64 {
+	version, _ := s.version()
+	return version
+}
+
 // version returns the version of the users in the node's log: see [statelog.Follower.Version].
 func (s *Store) version() (uint64, error) {
 	if s.mayHaveUsers() && !s.node.Catalog().Complete() {

@@ -46,6 +46,19 @@ func (c *Caller) AppendAndWait(batches []Batch) error {
 	return nil
 }
 
+// PrepareAppend waits until this node has the newest permissions and numbers of partitions, on which the partition of a key depends.
+// The leader does not wait: if it has been deposed, its append fails.
+func (c *Caller) PrepareAppend() error {
+	if c.Leads() {
+		return nil
+	}
+	err := c.AwaitCurrent()
+	if errors.Is(err, fault.NotLeader) {
+		c.broker.noteFailure(fault.Of(err))
+	}
+	return err
+}
+
 // resolveBatches finds the partition of each batch, and checks that the caller may write to it.
 func (c *Caller) resolveBatches(batches forwardedBatches) error {
 	for i := range batches {

@@ -172,19 +172,41 @@ func (c *Caller) Barrier(timeout time.Duration) (end uint64, err error) {
 	return end, err
 }
 
-// CatchUp is a barrier for requests that should also work without a quorum. It waits up to 3 s, and not at all if the node has been
-// without a leader for longer. It fails only if the node lags behind a leader: then another node has a better answer.
-func (c *Caller) CatchUp() error {
-	cluster := c.broker.Cluster
-	if st := cluster.Observation(); c.caughtUp || !c.Alone() && st.At.Sub(st.Led) > leaderlessAfter {
-		return nil
+// CatchUp is like [Caller.AwaitCurrent] for requests that should also work without a quorum. It does not wait if the node has long
+// been without a leader, and reports whether the node is current.
+func (c *Caller) CatchUp() bool {
+	if c.CheckConnected() != nil {
+		return c.caughtUp
 	}
-	_, err := c.Barrier(leaderlessAfter)
-	if st := cluster.Observation(); err != nil && st.Led.Equal(st.At) && !c.Leads() {
-		return errBehind
+	return c.AwaitCurrent() == nil
+}
+
+// CheckConnected returns a fault if this node has reached no leader for longer than an election should take. It does not wait.
+func (c *Caller) CheckConnected() error {
+	st := c.broker.Cluster.Observation()
+	if !c.Alone() && st.At.Sub(st.Led) > leaderlessAfter {
+		return errNotCurrent
 	}
 	return nil
 }
+
+// AwaitCurrent is a barrier for requests whose response must not be based on outdated state. It fails without a
+// quorum. It waits for an election like [Caller.AwaitLeader].
+func (c *Caller) AwaitCurrent() error {
+	if c.caughtUp {
+		return nil
+	}
+	err := c.AwaitLeader(func() error {
+		_, err := c.Barrier(leaderlessAfter)
+		return err
+	})
+	if err != nil && c.checkObserver() == nil {
+		return errNotCurrent
+	}
+	return err
+}
+
+var errNotCurrent = fault.New(fault.NotLeader, "this node reaches no leader or lags behind it, so its data may be outdated: retry, or try another node")
 
 var errBehind = fault.New(fault.Overloaded, "this node has not caught up with its cluster: retry, or try another node")
 

@@ -64,11 +64,9 @@ type place struct {
 type Visit func(topic string, partition int, r *batch.Record) (more bool)
 
 // NewReader returns a reader of a partition of each topic, or of AllPartitions. One of its methods Seek must come first.
+// The caller decides how current the records must be, with [Caller.AwaitCurrent] or [Caller.CatchUp].
 func (c *Caller) NewReader(topics []string, partition int) (*Reader, error) {
 	if err := c.CheckMember(); err != nil {
-		return nil, err
-	}
-	if err := c.CatchUp(); err != nil {
 		return nil, err
 	}
 	cluster := c.broker.Cluster.ID()
@@ -87,6 +85,9 @@ func (c *Caller) NewReader(topics []string, partition int) (*Reader, error) {
 			return nil, err
 		}
 		if partition >= len(t.Partitions) {
+			if !c.caughtUp {
+				return nil, errBehind
+			}
 			return nil, fault.New(fault.UnknownTopic, "partition %d: %s has only the partitions 0 to %d", partition, name, len(t.Partitions)-1)
 		}
 		places := len(t.Partitions)
@@ -278,11 +279,11 @@ func (r *Reader) SeekOffset(offset uint64) error {
 // SeekCursor moves the reader to a cursor of a reader of the same partitions.
 func (r *Reader) SeekCursor(c Cursor) error {
 	ahead := c.Global > r.caller.broker.Log.EndOffset()
-	if c.Check != r.cursor.Check || ahead && r.caller.caughtUp {
+	if c.Check != r.cursor.Check || ahead {
+		if !r.caller.caughtUp {
+			return errBehind
+		}
 		return fault.New(fault.OutOfRange, "the cursor is not for these partitions, or a topic was created again, or the cluster was restored: begin without it")
-	}
-	if ahead {
-		return errBehind
 	}
 	if err := r.seek(c.Global); err != nil {
 		return err
@@ -292,14 +293,35 @@ func (r *Reader) SeekCursor(c Cursor) error {
 		return nil
 	}
 	r.cursor.Sum = c.Sum
-	if r.sum <= c.Sum {
+	return r.checkRemoved(c.Sum)
+}
+
+// checkRemoved sets r.lost if the offsets at the cursor have grown beyond the cursor's sum, because unread records were removed.
+func (r *Reader) checkRemoved(cursorSum uint64) error {
+	if r.sum <= cursorSum {
 		return nil
 	}
-	err := r.eachPlace(r.backOverAborted) // the cursor may be from a node that has removed them
-	if r.sum > c.Sum {
+	removalReachesCursor := slices.ContainsFunc(r.places, r.atRaisedStart)
+	// The cursor may be from a node that has already cleaned aborted records away, and so has not counted them.
+	if err := r.eachPlace(r.backOverAborted); err != nil {
+		return err
+	}
+	// If the sum is too small now, the cursor has counted the aborted records, so they do not explain why the sum was too large.
+	unexplained := r.sum < cursorSum && removalReachesCursor
+	if r.sum > cursorSum || unexplained {
 		r.lost = errRemoved
 	}
-	return err
+	return nil
+}
+
+// atRaisedStart reports whether retention or a trim has removed all of a partition's records before the cursor. Only then can
+// it have removed unread records, too.
+func (r *Reader) atRaisedStart(p place) bool {
+	if r.topics[p.topic].compacted {
+		return false
+	}
+	bounds, _ := r.caller.broker.catalog.View(r.ref(&p).number) // it is empty if the topic was just deleted
+	return bounds.Start > 0 && p.offset <= bounds.Start
 }
 
 var errRemoved = fault.New(fault.OutOfRange, "retention or a trim has removed records that were not read yet: begin again at the start")

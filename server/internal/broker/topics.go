@@ -51,7 +51,7 @@ func (c *Caller) Topic(name string) (Topic, error) {
 // FindTopic is like Topic, but says that a topic does not exist only after a barrier.
 func (c *Caller) FindTopic(name string) (Topic, error) {
 	t, err := c.Topic(name)
-	if errors.Is(err, fault.UnknownTopic) && c.CatchUp() == nil {
+	if errors.Is(err, fault.UnknownTopic) && c.CatchUp() {
 		t, err = c.Topic(name)
 	}
 	switch {

@@ -75,6 +75,19 @@ type progress struct {
 	hidden  int           // number of offsets in topics that the caller may not describe
 }
 
+var errProgressUnknown = fault.New(fault.NotCoordinator, "the leader has changed while it measured the lag: retry")
+
+// confirmedProgress is like progressOf, but fails if the node has lost its machine, in which case the group would seem to have no lag.
+func (c *Coordinator) confirmedProgress(caller *broker.Caller, d *groups.Description) (progress, error) {
+	identify := func(m *txn.Machine, _ time.Time) *txn.Machine { return m }
+	machine := peek(c, identify)
+	g := c.progressOf(caller, d)
+	if machine == nil || peek(c, identify) != machine {
+		return progress{}, errProgressUnknown
+	}
+	return g, nil
+}
+
 func (c *Coordinator) progressOf(caller *broker.Caller, d *groups.Description) (g progress) {
 	if d.Kind == groups.Share {
 		return c.queueProgress(caller, d.Name)
@@ -225,7 +238,11 @@ func (c *Coordinator) largestLags() (lags []hashedLag) {
 	defer c.measuring.Unlock()
 	system := c.broker.System()
 	for _, d := range c.list() {
-		lags = append(lags, hashedLag{maphash.String(groupSeed, d.Name), totalLag(c.progressOf(&system, &d).offsets)})
+		g, err := c.confirmedProgress(&system, &d)
+		if err != nil {
+			return nil
+		}
+		lags = append(lags, hashedLag{maphash.String(groupSeed, d.Name), totalLag(g.offsets)})
 	}
 	slices.SortFunc(lags, func(a, b hashedLag) int { return cmp.Compare(b.lag, a.lag) })
 	return slices.Clone(lags[:min(len(lags), maxSampled)])

@@ -83,7 +83,10 @@ func (c *Coordinator) listGroups(caller *broker.Caller, q GroupQuery) (list Grou
 		if !strings.Contains(strings.ToLower(d.Name), search) {
 			continue
 		}
-		g := c.progressOf(caller, &d)
+		g, err := c.confirmedProgress(caller, &d)
+		if err != nil {
+			return list, err
+		}
 		offsets := slices.DeleteFunc(g.offsets, func(o GroupOffset) bool { return q.Topic != "" && o.Topic != q.Topic })
 		if q.Topic == "" || len(offsets) > 0 {
 			topics := topicsOf(offsets)
@@ -211,7 +214,8 @@ func (c *Coordinator) inspect(caller *broker.Caller, name string) (d groups.Desc
 	if err := caller.Meter.Take(count * each); err != nil {
 		return d, g, err
 	}
-	return d, c.progressOf(caller, &d), nil
+	g, err = c.confirmedProgress(caller, &d)
+	return d, g, err
 }
 
 // offsetMemory is about the size of an offset, in bytes.

@@ -123,7 +123,7 @@ func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, e
 	if err := cmp.Or(caller.CheckTopic(wire.RightRead, r.Topic), c.enterShare(caller, r.Group)); err != nil {
 		return got, err
 	}
-	t, err := caller.Topic(r.Topic)
+	t, err := caller.FindTopic(r.Topic)
 	if err = cmp.Or(err, caller.Meter.Take(len(t.Partitions)*sharePartitionMemory)); err != nil {
 		return got, err
 	}

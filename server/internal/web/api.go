@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -121,6 +122,9 @@ func handleChange[In any](api huma.API, route, id, summary string, status int, c
 		if err := x.checkWritable(); err != nil {
 			return nil, err
 		}
+		if err := x.caller.AwaitCurrent(); err != nil { // this node checks the permissions and the topic before the leader does
+			return nil, err
+		}
 		return nil, change(x, in)
 	})
 }
@@ -163,6 +167,32 @@ func prepare(ctx huma.Context, next func(huma.Context)) {
 func (x *session) checkWritable() error {
 	if x.server.o.ReadOnly {
 		return fault.New(fault.ClusterForbidden, "this server allows no changes over HTTP, because it runs with --console read-only")
+	}
+	return nil
+}
+
+// staleHeader marks a response from a node that could not confirm that its data is current.
+const staleHeader = "Zue-Stale"
+
+// Consistency is the parameter of the operations that a node answers from its own copy of the log. It is exported for huma.
+type Consistency struct {
+	Stale bool `query:"stale" doc:"A node that cannot catch up with a leader responds with the data that it has, and with the header Zue-Stale, instead of with status 503."`
+}
+
+// catchUp waits until the node has all acknowledged changes. Without a quorum, it fails unless the client accepts stale data.
+func (x *session) catchUp(wanted Consistency) error {
+	if err := x.caller.CheckMember(); err != nil {
+		return err
+	}
+	if !wanted.Stale {
+		err := x.caller.AwaitCurrent()
+		if errors.Is(err, fault.NotLeader) {
+			return fault.New(fault.NotLeader, "%w; stale=true reads without a leader", err)
+		}
+		return err
+	}
+	if !x.caller.CatchUp() {
+		x.out.header.Set(staleHeader, "true")
 	}
 	return nil
 }

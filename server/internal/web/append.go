@@ -114,11 +114,25 @@ func (x *session) newEntry(appends []newAppend) (*entry, error) {
 	if err := x.checkWritable(); err != nil {
 		return nil, err
 	}
-	if len(appends) > 0 && !x.caller.Leads() { // the partition of a key depends on the newest number of partitions
-		if err := x.caller.CatchUp(); err != nil {
+	if len(appends) > 0 {
+		if err := x.caller.PrepareAppend(); err != nil {
 			return nil, err
 		}
 	}
+	e, err := x.collect(appends)
+	dependsOnState := errors.Is(err, fault.InvalidPartitions) || errors.Is(err, fault.TopicForbidden)
+	if !dependsOnState || x.caller.CaughtUp() {
+		return e, err
+	}
+	// This node may not have noticed yet that another leader has added the partition or the permission.
+	if err := x.caller.AwaitCurrent(); err != nil {
+		return nil, err
+	}
+	return x.collect(appends)
+}
+
+// collect builds the entry for appends from this node's present topics.
+func (x *session) collect(appends []newAppend) (*entry, error) {
 	e, now := new(entry), time.Now().UnixMilli()
 	for i := range appends {
 		if err := e.add(&x.caller, &appends[i], now); err != nil {

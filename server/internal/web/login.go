@@ -1,11 +1,13 @@
 package web
 
 import (
+	"errors"
 	"net"
 	"net/http"
 	"slices"
 	"strings"
 
+	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/fault"
 )
 
@@ -32,11 +34,33 @@ func (x *session) logIn() error {
 		x.caller, x.out.last = b.As(nil, x.Meter), true
 		return nil
 	}
-	if err := x.prove(header); err != nil {
+	if err := x.authenticate(header); err != nil {
 		return err
 	}
 	x.authorization, x.caller = strings.Clone(header), b.As(&x.Identity, x.Meter)
 	return x.caller.Err
+}
+
+var errUsersOutdated = fault.New(fault.Overloaded,
+	"this node does not know these credentials, but has not caught up with a leader, so they may be new: retry, or try another node")
+
+// authenticate is like prove, but says that credentials are wrong only if the node has the newest users. Clients do not retry after
+// status 401, and may have created their token on another node a moment ago.
+func (x *session) authenticate(header string) error {
+	b := x.server.o.Broker
+	version := b.Users.Version()
+	err := x.prove(header)
+	if !errors.Is(err, fault.Unauthenticated) || errors.Is(err, auth.ErrNoLogin) {
+		return err
+	}
+	observer := b.As(nil, x.Meter)
+	if !observer.CatchUp() {
+		return errUsersOutdated
+	}
+	if b.Users.Version() == version {
+		return err
+	}
+	return x.prove(header)
 }
 
 // maxAuthorization is the length, in bytes, of the longest header Authorization. A connection keeps it without paying.
@@ -70,6 +94,7 @@ func (x *session) checkOrigin() error {
 	if slices.Contains(o.Origins, origin) && strings.HasPrefix(r.URL.Path, apiPrefix) {
 		x.out.header.Set("Access-Control-Allow-Origin", origin)
 		x.out.header.Set("Access-Control-Allow-Credentials", "true")
+		x.out.header.Set("Access-Control-Expose-Headers", staleHeader)
 		x.out.header.Set("Vary", "Origin")
 		return nil
 	}

@@ -90,7 +90,7 @@ func problemOf(err error, changes bool) problem {
 	}
 	p := problem{Type: "urn:zue:problem:" + t.name, Title: t.title, Status: t.status, Detail: f.Message}
 	if changes {
-		p.MaybeApplied = new(slices.Contains(uncertain, f.Kind))
+		p.MaybeApplied = new(slices.Contains(uncertain, f.Kind) || t.status == http.StatusInternalServerError)
 	}
 	if e, ok := errors.AsType[*endsError](err); ok {
 		p.Ends = e.ends

@@ -38,6 +38,7 @@ type ValueFormat struct {
 
 // Selection has the parameters of a read. It is exported for huma.
 type Selection struct {
+	Consistency
 	ValueFormat
 	Partition   optional[uint16]    `query:"partition" doc:"Only this partition. By default, all are read in the order of the log."`
 	LastEventID string              `header:"Last-Event-ID" pattern:"^[A-Za-z0-9_-]{32}$" doc:"Like cursor. It overrides cursor, and both override offset, since and from, of which only one may be given."`
@@ -101,6 +102,9 @@ type read struct {
 func (x *session) read(topics []string, s *Selection) (err error) {
 	r := &read{session: x, Selection: s, search: newSearch(s.Search), headMemory: x.Meter.Taken()}
 	if err := r.checkParameters(); err != nil {
+		return err
+	}
+	if err := x.catchUp(s.Consistency); err != nil {
 		return err
 	}
 	partition := broker.AllPartitions
@@ -204,6 +208,9 @@ func (r *read) page(backward bool) (err error) {
 	if r.found == 0 && err != nil {
 		return err
 	}
+	if err != nil { // with 0, the client would take the failure for the end, and would not ask again
+		remaining = max(remaining, 1)
+	}
 	if r.found == 0 {
 		w.body = append(w.buffer(), `{"records":[`...)
 	}
@@ -280,7 +287,11 @@ func (r *read) follow() error {
 			w.body, sent = append(appendID(w.buffer()), '\n'), time.Now()
 		}
 		var err error
-		if moved, err = r.forward(pollTime, visit); err != nil {
+		moved, err = r.forward(pollTime, visit)
+		if err == nil && !moved { // a follower still names a static leader that it cannot reach, so the read itself does not fail
+			err = r.caller.CheckConnected()
+		}
+		if err != nil {
 			w.writeProblemEvent(problemOf(err, false))
 			break
 		}

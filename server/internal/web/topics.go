@@ -31,14 +31,6 @@ func addTopics(api huma.API) {
 	handleChange(api, "DELETE /v1/topics/{topic}", "deleteTopic", "Delete a topic with its records", http.StatusNoContent, deleteTopic)
 }
 
-// currentTopic returns a topic with all changes that were acknowledged through any node.
-func currentTopic(c *broker.Caller, name string) (broker.Topic, error) {
-	if err := c.CatchUp(); err != nil {
-		return broker.Topic{}, err
-	}
-	return c.FindTopic(name)
-}
-
 // Usage says how much a topic has and gets. It is exported for huma.
 type Usage struct {
 	Name             string   `json:"name"`
@@ -88,6 +80,7 @@ type topicSummary struct {
 
 type topicQuery struct {
 	Listing
+	Consistency
 	Sort string `query:"sort" enum:"name,partitions,records,bytes,rate" default:"name"`
 }
 
@@ -114,7 +107,7 @@ func (q *topicQuery) compare(a, b topicSummary) (order int) {
 
 func listTopics(x *session, q *topicQuery) (list topicList, err error) {
 	c := &x.caller
-	if err := cmp.Or(c.CatchUp(), c.CheckCatalog()); err != nil {
+	if err := cmp.Or(x.catchUp(q.Consistency), c.CheckCatalog()); err != nil {
 		return list, err
 	}
 	leave, err := x.Meter.EnterScan()
@@ -178,9 +171,17 @@ type topicRights struct {
 	Delete bool `json:"delete"`
 }
 
-func describeTopic(x *session, in *TopicPath) (out topic, err error) {
+type describedTopic struct {
+	TopicPath
+	Consistency
+}
+
+func describeTopic(x *session, in *describedTopic) (out topic, err error) {
 	c := &x.caller
-	t, err := currentTopic(c, in.Topic)
+	if err := x.catchUp(in.Consistency); err != nil {
+		return out, err
+	}
+	t, err := c.FindTopic(in.Topic)
 	if err != nil {
 		return out, err
 	}
@@ -259,7 +260,7 @@ type changeOfTopic struct {
 
 // changeTopic checks both changes before it makes one, because they cannot share an entry.
 func changeTopic(x *session, in *changeOfTopic) error {
-	t, err := currentTopic(&x.caller, in.Topic)
+	t, err := x.caller.FindTopic(in.Topic)
 	if err != nil {
 		return err
 	}

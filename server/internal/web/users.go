@@ -25,8 +25,8 @@ type token struct {
 	Expires *time.Time `json:"expires" doc:"null: never."`
 }
 
-func listUsers(x *session, _ *struct{}) (list userList, err error) {
-	if err := x.caller.CatchUp(); err != nil {
+func listUsers(x *session, in *Consistency) (list userList, err error) {
+	if err := x.catchUp(*in); err != nil {
 		return list, err
 	}
 	all, err := x.caller.Users()

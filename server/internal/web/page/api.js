@@ -49,7 +49,11 @@ function asProblem(error, maybeApplied) {
 
 export async function get(resource, parameters, signal) {
   try {
-    const response = await send(resource + query(parameters), { signal: AbortSignal.any([signal, AbortSignal.timeout(readTimeout)]) });
+    // Without a quorum, the console shows the topics and users that this node has, with a warning.
+    const stale = /^(topics|users)/.test(resource) || null;
+    const options = { signal: AbortSignal.any([signal, AbortSignal.timeout(readTimeout)]) };
+    const response = await send(resource + query({ ...parameters, stale }), options);
+    if (stale) document.getElementById("stale").hidden = !response.headers.has("Zue-Stale");
     return await response.json();
   } catch (error) {
     throw asProblem(error, false);

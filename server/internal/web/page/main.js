@@ -47,6 +47,7 @@ function route() {
   view?.close();
   for (const dialog of document.querySelectorAll("dialog")) dialog.remove();
   notify();
+  $("#stale").hidden = true;
   view = new View(names, parameters);
   $("main").replaceChildren(...render());
 
