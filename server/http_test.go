@@ -252,7 +252,7 @@ func TestOtherPages(t *testing.T) {
 		return func(r *http.Request) { r.Header.Set(key, value) }
 	}
 	host := func(name string) func(*http.Request) { return func(r *http.Request) { r.Host = name } }
-	for _, path := range []string{"/status", "/v1/cluster", "/node.json", "/v1/topics", "/v1/topics/default/records"} {
+	for _, path := range []string{"/metrics", "/status", "/v1/cluster", "/node.json", "/v1/topics", "/v1/topics/default/records"} {
 		allowed := status(path, func(*http.Request) {})
 		require.NotEqual(t, http.StatusForbidden, allowed, path)
 		for name, change := range map[string]func(*http.Request){
@@ -269,7 +269,9 @@ func TestOtherPages(t *testing.T) {
 			require.Equal(t, http.StatusForbidden, status(path, change), "%s from %s", path, name)
 		}
 	}
-	require.Equal(t, http.StatusOK, status("/metrics", host("zue-1.monitoring")))
+	for _, path := range []string{"/", "/main.js", "/%6Detrics", "//metrics", "/debug/pprof/", "/v1/openapi.json"} {
+		require.Equal(t, http.StatusForbidden, status(path, host("attacker.example")), path)
+	}
 	require.Equal(t, http.StatusMethodNotAllowed, status("/status", func(r *http.Request) { r.Method = http.MethodPost }))
 }
 
@@ -307,4 +309,16 @@ func FuzzHTTP(f *testing.F) {
 		require.NotErrorIs(t, err, os.ErrDeadlineExceeded)
 		require.Zero(t, s.reached("panic"))
 	})
+}
+
+// Load balancers probe with host names of their own. They get the result of a health check, but no details.
+func TestHealthCheckWithUnknownHost(t *testing.T) {
+	t.Parallel()
+	addr, _, _ := start(t, storage.Options{})
+	c := dial(t, addr)
+	_, err := io.WriteString(c, "GET /readyz?verbose HTTP/1.0\r\nHost: balancer.example\r\n\r\n")
+	require.NoError(t, err)
+	response, err := io.ReadAll(c)
+	require.NoError(t, err)
+	require.Regexp(t, "\r\n\r\n(ok|failed)\n$", string(response))
 }

@@ -127,7 +127,7 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.StringSliceVar(&c.protocols, "protocols", []string{"zue", "http", "kafka"}, "`protocols` that the port serves: zue, and optionally http and kafka")
 	f.BoolVar(&c.autoCreate, "auto-create-topics", true, "create topics when Kafka clients first use them")
 	f.IntVar(&c.member.Server.DefaultPartitions, "default-partitions", 1, "`number` of partitions of a new topic if the Kafka client names none")
-	f.StringSliceVar(&c.member.HTTP.Hosts, "http-host", nil, "`name` under which browsers reach this server, besides its IP addresses")
+	f.StringSliceVar(&c.member.HTTP.Hosts, "http-host", nil, "`name` under which browsers or Prometheus reach this server, besides its IP addresses")
 	f.StringSliceVar(&c.member.HTTP.Origins, "http-origin", nil, "`origin` of a web page that may use the HTTP API, such as https://app.example")
 	f.StringVar(&c.console, "console", "read-write", "`mode` of the console and the HTTP API: read-write, or read-only")
 	f.BoolVar(&c.member.HTTP.Pprof, "pprof", false, "serve Go's profiles at /debug/pprof/")

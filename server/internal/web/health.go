@@ -8,12 +8,15 @@ import (
 )
 
 // health answers 200, or 503 if a check has failed: see [broker.Broker.Health]. With ?verbose, and after a failure, it lists
-// the checks.
+// the checks. A request for an unknown host gets only the result, because load balancers probe with host names of their own.
 func (s *Server) health(ready bool) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) { answerChecks(w, r, s.o.Broker.Health(ready)) }
+	return func(w http.ResponseWriter, r *http.Request) {
+		knownHost := s.checkHost(r) == nil
+		answerChecks(w, r, s.o.Broker.Health(ready), knownHost)
+	}
 }
 
-func answerChecks(w http.ResponseWriter, r *http.Request, checks []broker.Check) {
+func answerChecks(w http.ResponseWriter, r *http.Request, checks []broker.Check, mayList bool) {
 	text, code, last := "", http.StatusOK, "ok\n"
 	for _, c := range checks {
 		if c.Err != nil {
@@ -23,7 +26,8 @@ func answerChecks(w http.ResponseWriter, r *http.Request, checks []broker.Check)
 			text += fmt.Sprintf("[+] %s: ok\n", c.Name)
 		}
 	}
-	if code == http.StatusOK && !r.URL.Query().Has("verbose") {
+	wantsList := code != http.StatusOK || r.URL.Query().Has("verbose")
+	if !wantsList || !mayList {
 		text = ""
 	}
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")

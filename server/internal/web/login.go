@@ -84,12 +84,18 @@ func (x *session) prove(header string) error {
 	return fault.New(fault.Unauthenticated, `the header Authorization must be "Basic" with a name and a password, or "Bearer" with a token`)
 }
 
+// checkHost refuses a name that a hostile page may have pointed at this server. Browsers never omit the name.
+func (s *Server) checkHost(r *http.Request) error {
+	host := hostName(r.Host)
+	if r.Host == "" || s.known(host) {
+		return nil
+	}
+	return fault.New(fault.ClusterForbidden, "this server does not know that it is called %q: use its IP address, or start it with --http-host %s", host, host)
+}
+
 // checkOrigin refuses a request that another web page may have sent, unless its origin is listed: see the package comment.
 func (x *session) checkOrigin() error {
 	r, o := x.request, &x.server.o
-	if host := hostName(r.Host); !x.server.known(host) {
-		return fault.New(fault.ClusterForbidden, "this server does not know that it is called %q: use its IP address, or start it with --http-host %s", host, host)
-	}
 	origin, site := r.Header.Get("Origin"), r.Header.Get("Sec-Fetch-Site")
 	if slices.Contains(o.Origins, origin) && strings.HasPrefix(r.URL.Path, apiPrefix) {
 		x.out.header.Set("Access-Control-Allow-Origin", origin)

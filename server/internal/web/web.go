@@ -1,7 +1,7 @@
 // Package web speaks HTTP: the API under /v1, the console, health checks, and metrics for Prometheus. server/HTTP.md has the design.
 //
-// A web page that a visitor has open elsewhere must not use the server through the visitor's browser. So the API and the status
-// are answered only to requests whose Host is an IP address, localhost, or a name in [Options.Hosts]: an attacker's page can make
+// A web page that a visitor has open elsewhere must not use the server through the visitor's browser. So the server responds
+// only to requests whose Host is an IP address, localhost, or a name in [Options.Hosts]: an attacker's page can make
 // its own name point to this server, but not these. Requests with the Origin of another page are refused, too.
 package web
 
@@ -31,6 +31,7 @@ import (
 const (
 	apiPrefix   = "/v1/"
 	debugPrefix = "/debug/"
+	metricsPath = "/metrics"
 	statusPath  = "/status"
 	// nodePath is where a node gets the state of another one.
 	nodePath = "/node.json"
@@ -57,7 +58,7 @@ type Options struct {
 	SentBytes func() uint64
 	// Metrics are the server's metrics. The history of the console comes from them. /metrics adds the state of the server.
 	Metrics *Metrics
-	// Hosts are names under which browsers reach this server, in addition to IP addresses, localhost and the node's addresses.
+	// Hosts are names under which HTTP clients reach this server, in addition to IP addresses, localhost and the node's addresses.
 	Hosts []string
 	// Origins are the web pages that may use the API, such as "https://app.example".
 	Origins []string
@@ -118,7 +119,7 @@ func (s *Server) addRoutes() {
 	m.Handle("GET "+nodePath, s.showState(func(x *session) (any, error) { return s.node(x, sinceOf(x.request)) }))
 	m.HandleFunc("GET /livez", s.health(false))
 	m.HandleFunc("GET /readyz", s.health(true))
-	m.Handle("GET /metrics", s.metrics())
+	m.Handle("GET "+metricsPath, s.metrics())
 	if s.o.Pprof {
 		m.HandleFunc("GET /debug/pprof/", pprof.Index)
 		m.HandleFunc("GET /debug/pprof/profile", pprof.Profile)
@@ -131,12 +132,17 @@ func (s *Server) addRoutes() {
 func (s *Server) answer(x *session) {
 	r := x.request
 	path := r.URL.Path
-	if path == "/livez" || path == "/readyz" { // they need no login
+	if path == "/livez" || path == "/readyz" { // they need no login, and check the host themselves
 		s.routes.ServeHTTP(&x.out, r)
 		return
 	}
+	x.failure = s.checkHost(r)
+	if x.failure != nil {
+		return
+	}
 	api, debug := strings.HasPrefix(path, apiPrefix), strings.HasPrefix(path, debugPrefix)
-	if api || debug || path == statusPath || path == nodePath {
+	showsState := path == statusPath || path == nodePath || path == metricsPath
+	if api || debug || showsState {
 		x.failure = x.checkOrigin()
 	}
 	if x.failure != nil || x.answerPreflight() {

@@ -118,7 +118,7 @@ func TestHistory(t *testing.T) {
 func TestHealth(t *testing.T) {
 	get := func(path string, checks ...broker.Check) string {
 		w := httptest.NewRecorder()
-		answerChecks(w, httptest.NewRequest(http.MethodGet, path, nil), checks)
+		answerChecks(w, httptest.NewRequest(http.MethodGet, path, nil), checks, true)
 		return fmt.Sprint(w.Code, " ", w.Body)
 	}
 	disk := broker.Check{Name: "disk"}

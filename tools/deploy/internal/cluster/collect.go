@@ -81,6 +81,7 @@ func (n *node) get(ctx context.Context, page string) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	request.Host = "localhost" // the node may not know its own name
 	if all := secrets(n.has.secret); n.has.tls != tlsOff && len(all) > 0 {
 		request.URL.Scheme = "https"
 		request.SetBasicAuth(wire.KeyUser(all[0]), all[0])
