@@ -94,8 +94,10 @@ func (c *Credential) SetKeys(salted []byte) {
 	c.StoredKey, c.ServerKey = c.Mechanism.sum(c.clientKey(salted)), c.Mechanism.mac(salted, "Server Key")
 }
 
-// Matches reports whether c is the credential of a password. It takes some milliseconds.
-func (c Credential) Matches(password string) bool { return c.accepts(c.clientKey(c.salted(password))) }
+// StoredKeyOf returns the StoredKey that a password would have with the salt of c. It takes some milliseconds.
+func (c Credential) StoredKeyOf(password string) []byte {
+	return c.Mechanism.sum(c.clientKey(c.salted(password)))
+}
 
 func (c *Credential) clientKey(salted []byte) []byte { return c.Mechanism.mac(salted, "Client Key") }
 

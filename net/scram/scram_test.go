@@ -53,8 +53,8 @@ func TestServer(t *testing.T) {
 
 	_, err = NewServer("n,a=root,n=user,r=x")
 	require.ErrorIs(t, err, ErrMalformed)
-	require.True(t, example(t).Matches("pencil"))
-	require.False(t, example(t).Matches("pencil "))
+	require.Equal(t, example(t).StoredKey, example(t).StoredKeyOf("pencil"))
+	require.NotEqual(t, example(t).StoredKey, example(t).StoredKeyOf("pencil "))
 }
 
 func TestServerChoosesMechanism(t *testing.T) {

@@ -7,46 +7,85 @@ import (
 	"encoding/binary"
 	"maps"
 	"sync"
+	"time"
 
 	"github.com/zue-log/zue/net/scram"
 )
 
-// CheckPassword reports whether a password proves an identity from [Store.Claim]. A password that was right before takes about a
-// microsecond. All others take milliseconds, whether or not the user exists. The caller must limit the rate of wrong passwords.
-func (s *Store) CheckPassword(id *Identity, password string) bool {
+const (
+	// rejectionLifetime is how long the fast digest of a wrong password is kept. Such a password may be valid elsewhere, and the digest
+	// is cheap to crack with a dump of the process, so it must not outlive the password's request by much.
+	rejectionLifetime = time.Second
+	// maxRejections bounds the number of these digests.
+	maxRejections = 1024
+)
+
+// Fingerprint identifies a wrong password for one credential. It is derived with PBKDF2, so it is as hard to crack as a stored
+// credential. The zero value stands for a password that the server has not seen.
+type Fingerprint [sha256.Size]byte
+
+// CheckPassword reports whether a password proves an identity from [Store.Claim], and returns its fingerprint if it does not.
+// A password that was right before, or wrong within the last second, takes about a microsecond. All others take milliseconds,
+// whether or not the user exists. The caller must limit the rate of wrong passwords.
+func (s *Store) CheckPassword(id *Identity, password string) (wrong Fingerprint, ok bool) {
 	return s.passwords.check(id, password)
 }
 
-// passwordCache remembers the last right password of each user and key. Its methods may be called concurrently.
+// passwordCache remembers the last right password of each user and key, and the latest wrong ones.
+// Its methods may be called concurrently.
 type passwordCache struct {
 	key []byte // random, and never leaves the process
 
-	mu      sync.Mutex
-	digests map[string][]byte // by name
+	mu         sync.Mutex
+	digests    map[string][]byte      // by name
+	rejections map[string]Fingerprint // by digest
 }
 
 func newPasswordCache() *passwordCache {
-	return &passwordCache{key: []byte(rand.Text()), digests: map[string][]byte{}}
+	return &passwordCache{key: []byte(rand.Text()), digests: map[string][]byte{}, rejections: map[string]Fingerprint{}}
 }
 
-func (p *passwordCache) check(id *Identity, password string) bool {
+func (p *passwordCache) check(id *Identity, password string) (wrong Fingerprint, ok bool) {
 	digest := p.digest(&id.Credential, password)
 	p.mu.Lock()
 	known := p.digests[id.Name]
+	wrong, rejected := p.rejections[string(digest)]
 	p.mu.Unlock()
 	if hmac.Equal(digest, known) {
-		return true
+		return Fingerprint{}, true
 	}
-	if !id.Credential.Matches(password) {
-		return false
+	if rejected {
+		return wrong, false
+	}
+	storedKey := id.Credential.StoredKeyOf(password)
+	if !hmac.Equal(storedKey, id.Credential.StoredKey) {
+		// The digest includes the credential, so the same password is a new guess after a change, even if the salt stays.
+		wrong = Fingerprint(p.digest(&id.Credential, string(storedKey)))
+		p.reject(string(digest), wrong)
+		return wrong, false
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.digests[id.Name] = digest
-	return true
+	return Fingerprint{}, true
 }
 
-// digest covers all inputs of [scram.Credential.Matches], so a change of the credential invalidates the cached digest.
+// reject remembers a wrong password for rejectionLifetime, so that a flood of repeats does not run PBKDF2 for each one.
+func (p *passwordCache) reject(digest string, wrong Fingerprint) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if len(p.rejections) >= maxRejections {
+		return
+	}
+	p.rejections[digest] = wrong
+	time.AfterFunc(rejectionLifetime, func() {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		delete(p.rejections, digest)
+	})
+}
+
+// digest covers the password and all that it is checked against, so a change of the credential invalidates the cached digest.
 func (p *passwordCache) digest(c *scram.Credential, password string) []byte {
 	b := binary.LittleEndian.AppendUint32([]byte{byte(c.Mechanism)}, c.Iterations)
 	b = binary.LittleEndian.AppendUint32(b, uint32(len(c.Salt)))

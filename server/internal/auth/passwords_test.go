@@ -2,6 +2,8 @@ package auth
 
 import (
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -15,7 +17,10 @@ func withPassword(op wire.UserOp, name, password string) wire.UserChangeRequest 
 
 func TestPasswordCache(t *testing.T) {
 	p, table := newPasswordCache(), changed(t, &Table{}, add("root"), withPassword(wire.UserAdd, "a", "old"))
-	check := func(name, password string) bool { return p.check(new(table.claim(name, 0)), password) }
+	check := func(name, password string) bool {
+		_, ok := p.check(new(table.claim(name, 0)), password)
+		return ok
+	}
 	require.False(t, check("a", "wrong") || check("unknown", "old"))
 	require.Empty(t, p.digests)
 	require.True(t, check("a", "old"))
@@ -38,6 +43,30 @@ func TestPasswordCache(t *testing.T) {
 	require.False(t, check("a", "new"))
 	p.prune(table)
 	require.Empty(t, p.digests)
+}
+
+func TestFingerprints(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPasswordCache()
+		table := changed(t, &Table{}, withPassword(wire.UserAdd, "a", "old"))
+		fingerprint := func(name, password string) Fingerprint {
+			wrong, ok := p.check(new(table.claim(name, 0)), password)
+			require.False(t, ok)
+			return wrong
+		}
+		for _, name := range []string{"unknown", "a"} {
+			first := fingerprint(name, "new")
+			require.Equal(t, first, fingerprint(name, "new"))
+			require.NotEqual(t, first, fingerprint(name, "other"))
+			time.Sleep(rejectionLifetime)
+			synctest.Wait()
+			require.Empty(t, p.rejections)
+			require.Equal(t, first, fingerprint(name, "new"))
+		}
+		table = changed(t, table, withPassword(wire.UserPassword, "a", "new"))
+		_, ok := p.check(new(table.claim("a", 0)), "new")
+		require.True(t, ok, "a rejected password has become right")
+	})
 }
 
 func BenchmarkCheckPassword(b *testing.B) {

@@ -8,11 +8,14 @@ import (
 	"log/slog"
 	"net"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
@@ -32,9 +35,9 @@ func TestFloodDelaysOnlyItsOrigin(t *testing.T) {
 		for i, host := range hosts {
 			conn := &connFrom{host: host}
 			defer g.leave(conn)
-			go g.checkPassword(g.enter(context.Background(), conn), conn, fmt.Sprint("user", i), func() bool {
+			go g.checkPassword(g.enter(context.Background(), conn), conn, fmt.Sprint("user", i), func() (auth.Fingerprint, bool) {
 				checked <- host
-				return true
+				return auth.Fingerprint{}, true
 			})
 			synctest.Wait()
 		}
@@ -43,6 +46,40 @@ func TestFloodDelaysOnlyItsOrigin(t *testing.T) {
 		}
 		require.Equal(t, 1, bytes.IndexByte(hosts, 2), "the number of logins before that of the second host")
 	})
+}
+
+// The right password waits behind ten concurrent wrong ones for one delay per guess. The clock is simulated.
+func TestRepeatsCountAsOneGuess(t *testing.T) {
+	for passwords, wantGuesses := range map[string]time.Duration{
+		"aaaaaaaaaa": 1, "ababababab": 2, "abcdefghij": 10,
+		strings.Repeat("\x00", 10): 10, // SCRAM has no fingerprints
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			g := newGuests(limit.New(limit.Plan{Connections: 1000}), slog.New(slog.DiscardHandler))
+			logIn := func(password byte, ok bool) error {
+				conn := &connFrom{host: 1}
+				defer g.leave(conn)
+				return g.checkPassword(g.enter(t.Context(), conn), conn, "user", func() (auth.Fingerprint, bool) { return auth.Fingerprint{password}, ok })
+			}
+			var clients sync.WaitGroup
+			defer clients.Wait()
+			began := time.Now()
+			for _, password := range []byte(passwords) {
+				clients.Go(func() { _ = logIn(password, false) })
+			}
+			synctest.Wait()
+			require.NoError(t, logIn(0, true))
+			require.Equal(t, wantGuesses*g.timeouts.LoginDelay, time.Since(began), "%q", passwords)
+		})
+	}
+}
+
+func TestGuessesAreBounded(t *testing.T) {
+	var s guesses
+	for i := range 2 * maxGuesses {
+		require.False(t, s.add(guess{fmt.Sprint(i), auth.Fingerprint{1}}))
+	}
+	require.LessOrEqual(t, len(s.seen), maxGuesses)
 }
 
 // A handshake of TLS can begin like a frame of Zue.

@@ -35,6 +35,7 @@ type guests struct {
 	timeouts     *limit.Timeouts
 	processors   chan struct{} // has a token for each guest that is computing
 	passwords    *limit.Gate   // lets the logins with one origin and name check their passwords one at a time
+	guesses      guesses
 	failedLogins atomic.Uint64
 	warned       atomic.Int64 // Unix time of the last warning, in seconds
 
@@ -164,11 +165,15 @@ var ErrLogin = fault.New(fault.Unauthenticated, "login failed: wrong user name o
 
 var errLoginBusy = fault.New(fault.Overloaded, "the server has no time for this login: retry")
 
-// checkPassword calls correct when it is this login's turn. A wrong password keeps the turn for LoginDelay, so that a guesser
+// checkPassword calls check when it is this login's turn. A wrong password keeps the turn for LoginDelay, so that a guesser
 // gains nothing from more connections, or from hanging up early.
-func (g *guests) checkPassword(ctx context.Context, conn net.Conn, name string, correct func() bool) error {
+//
+// A repeat of a wrong password tells a guesser nothing new, so it ends its turn at once, and programs that retry an old password
+// do not delay the right one. A repeat still waits for its turn, or a guesser could search for that old password without delays.
+func (g *guests) checkPassword(ctx context.Context, conn net.Conn, name string, check passwordCheck) error {
 	name = name[:min(len(name), wire.MaxUserName+1)]
-	pass, err := g.passwords.Enter(ctx, originOf(conn).String()+" "+name)
+	client := originOf(conn).String() + " " + name
+	pass, err := g.passwords.Enter(ctx, client)
 	if err != nil {
 		return errLoginBusy
 	}
@@ -177,14 +182,18 @@ func (g *guests) checkPassword(ctx context.Context, conn net.Conn, name string, 
 		pass()
 		return errLoginBusy
 	}
-	ok := correct()
+	wrong, ok := check()
 	throttle.Release()
 	if ok {
 		pass()
 		return nil
 	}
 	g.failedLogins.Add(1)
-	time.AfterFunc(g.timeouts.LoginDelay, pass)
+	if repeated := g.guesses.add(guess{client, wrong}); repeated {
+		pass()
+	} else {
+		time.AfterFunc(g.timeouts.LoginDelay, pass)
+	}
 	_ = limit.Sleep(ctx, g.timeouts.LoginDelay) // the login has failed in any case
 	return ErrLogin
 }

@@ -52,7 +52,7 @@ func (c *Conn) LoginPlain(name, password string) error {
 		return err
 	}
 	// A cached password must wait for its turn too, or a guesser could test it without the delay.
-	return c.prove(id, func() bool { return c.server.Users.CheckPassword(&id, password) })
+	return c.prove(id, func() (auth.Fingerprint, bool) { return c.server.Users.CheckPassword(&id, password) })
 }
 
 // LoginSCRAM returns the answer to the next message of SCRAM, and whether the client must send another one. With mechanism 0,
@@ -60,10 +60,11 @@ func (c *Conn) LoginPlain(name, password string) error {
 func (c *Conn) LoginSCRAM(mechanism scram.Mechanism, message string) (answer string, more bool, err error) {
 	if l := c.scram; l != nil {
 		c.scram = nil
-		err = c.prove(l.claimed, func() bool {
+		err = c.prove(l.claimed, func() (auth.Fingerprint, bool) {
 			var wrong error
 			answer, wrong = l.Verify(message)
-			return wrong == nil
+			// A wrong proof depends on the nonce, so the server cannot tell whether two of them are from the same password.
+			return auth.Fingerprint{}, wrong == nil
 		})
 		return answer, false, err
 	}
@@ -116,9 +117,9 @@ func (c *Conn) claim(name string, mechanism scram.Mechanism) (auth.Identity, err
 	return c.server.Users.Claim(c.server.Limits.Stopping, name, mechanism)
 }
 
-// prove completes a login if correct returns true.
-func (c *Conn) prove(id auth.Identity, correct func() bool) error {
-	err := c.server.guests.checkPassword(c.guest, c.socket, id.Name, correct)
+// prove completes a login if check succeeds.
+func (c *Conn) prove(id auth.Identity, check passwordCheck) error {
+	err := c.server.guests.checkPassword(c.guest, c.socket, id.Name, check)
 	switch {
 	case err != nil && id.Exists:
 		c.Warn("login failed", "user", id.Name)
