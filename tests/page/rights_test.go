@@ -38,11 +38,13 @@ func TestRights(t *testing.T) {
 	b.click("Users")
 	b.see("#list", "1 user", "clerk")
 	b.click("Topics")
-	b.click("Create a topic")
-	b.fill("dialog [name=topic]", "mine")
-	b.click("Create")
-	b.see("dialog .problem", "clerk")
-	b.click("Cancel")
+	b.see("#list", "orders")
+	b.seeNo("main .title button")
+
+	c.commit("..", "orders", 0)
+	b.open("groups/..")
+	b.see("#list", "orders")
+	b.click("Topics")
 
 	b.click("orders")
 	b.seeColumn("Key", "order-0")

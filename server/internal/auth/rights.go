@@ -205,6 +205,11 @@ func (r Rights) CheckTopic(right wire.Right, topic string) error {
 	return fault.New(fault.TopicForbidden, "user %s lacks the right %s on topic %.250q", r.user.Name, remedy(right), topic)
 }
 
+// MayCreateSomeTopic reports whether the client may create topics, at least with certain names.
+func (r Rights) MayCreateSomeTopic() bool {
+	return r.MayUseCluster(wire.RightCreate) || r.has(func(g wire.Grant) bool { return includes(g, wire.RightCreate) && onTopics(g) })
+}
+
 // remedy names a right, and the grant that includes it if only an ACL can allow it alone.
 func remedy(right wire.Right) string {
 	switch {

@@ -34,8 +34,28 @@ type GroupPath struct {
 	Group string `path:"group" minLength:"1" maxLength:"1024" example:"billing"`
 }
 
-func describeGroup(x *session, in *GroupPath) (coordinator.Group, error) {
-	return x.server.o.Groups.Group(&x.caller, in.Group)
+// GroupName names a group in the path or in the query. It is exported for huma.
+type GroupName struct {
+	GroupPath
+	Name string `query:"name" minLength:"1" maxLength:"1024" doc:"The group, if the path has - in its place. This is for the names . and .., which browsers remove from a path."`
+}
+
+func (g *GroupName) resolve() (string, error) {
+	if g.Name == "" {
+		return g.Group, nil
+	}
+	if g.Group != "-" {
+		return "", fault.New(contradiction, "both the path and the query name a group: write - in the path")
+	}
+	return g.Name, nil
+}
+
+func describeGroup(x *session, in *GroupName) (coordinator.Group, error) {
+	name, err := in.resolve()
+	if err != nil {
+		return coordinator.Group{}, err
+	}
+	return x.server.o.Groups.Group(&x.caller, name)
 }
 
 type reset struct {
@@ -56,7 +76,7 @@ func (resetTarget) Schema(huma.Registry) *huma.Schema {
 }
 
 type resetOfGroup struct {
-	GroupPath
+	GroupName
 	Body reset
 }
 
@@ -65,7 +85,11 @@ type resetOffsets struct {
 }
 
 func resetGroup(x *session, in *resetOfGroup) (out resetOffsets, err error) {
-	r := coordinator.Reset{Group: in.Group, Topic: in.Body.Topic, DryRun: in.Body.DryRun}
+	name, err := in.resolve()
+	if err != nil {
+		return out, err
+	}
+	r := coordinator.Reset{Group: name, Topic: in.Body.Topic, DryRun: in.Body.DryRun}
 	if err := x.checkWritable(); err != nil && !r.DryRun {
 		return out, err
 	}

@@ -69,8 +69,9 @@ func (r rates) usage(c *broker.Caller, topic string) Usage {
 }
 
 type topicList struct {
-	Count  int            `json:"count" doc:"Number of all matching topics."`
-	Topics []topicSummary `json:"topics"`
+	Count     int            `json:"count" doc:"Number of all matching topics."`
+	Topics    []topicSummary `json:"topics"`
+	MayCreate bool           `json:"may_create" doc:"The user may create topics, at least with certain names."`
 }
 
 type topicSummary struct {
@@ -137,6 +138,7 @@ func listTopics(x *session, q *topicQuery) (list topicList, err error) {
 	}
 	keepWanted()
 	list.Topics = found[min(q.Skip, len(found)):]
+	list.MayCreate = c.MayCreateSomeTopic()
 	return list, nil
 }
 

@@ -1,6 +1,6 @@
 // The view of one group.
 
-import { change, path } from "./api.js";
+import { change, query } from "./api.js";
 import { chart } from "./chart.js";
 import { $, button, el, facts, link, patch, quiet, tabs } from "./dom.js";
 import { openForm, showChoice } from "./form.js";
@@ -82,7 +82,7 @@ export function groupView(view, name, tab) {
   const links = { Offsets: address(["groups", name]), Members: address(["groups", name, "members"]) };
   return [
     el("div", { class: "title" }, el("h1", {}, name), actions),
-    view.poll({ resource: path("groups", name), show }, summary, tabs(links, address(view.names)), el("section", {}, list.element)),
+    view.poll({ resource: "groups/-", parameters: () => ({ name }), show }, summary, tabs(links, address(view.names)), el("section", {}, list.element)),
   ];
 }
 
@@ -99,7 +99,7 @@ function openReset(view, group) {
   const form = openForm("reset-form", async (fields, pressed) => {
     const dryRun = pressed !== "apply";
     const editsBefore = edits;
-    const { offsets } = await change("POST", path("groups", group.name, "reset"), { ...resetRequest(fields), dry_run: dryRun });
+    const { offsets } = await change("POST", "groups/-/reset" + query({ name: group.name }), { ...resetRequest(fields), dry_run: dryRun });
     if (!dryRun) {
       notify(`Reset ${count(offsets.length, "offset")}.`);
       view.refresh();

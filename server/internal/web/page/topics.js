@@ -1,6 +1,6 @@
 // The list of topics.
 
-import { change } from "./api.js";
+import { change, Problem } from "./api.js";
 import { button, el, link, quiet } from "./dom.js";
 import { openForm, optionalNumber, parsePairs } from "./form.js";
 import { bytes, number } from "./format.js";
@@ -21,16 +21,24 @@ const columns = [
 
 export function topicsView(view) {
   const list = new List(view, { noun: "topic", columns, key: (t) => t.name });
-  const source = { resource: "topics", parameters: () => list.query(), show: ({ topics, count }) => list.showPage(topics, count) };
+  const createButton = button("Create a topic", () => openForm("create-form", create), "primary change");
+  createButton.hidden = true;
+  const show = ({ topics, count, may_create }) => {
+    createButton.hidden = !may_create;
+    list.showPage(topics, count);
+  };
+  const source = { resource: "topics", parameters: () => list.query(), show };
   return [
-    el("div", { class: "title" }, el("h1", {}, "Topics"), button("Create a topic", () => openForm("create-form", create), "primary change")),
+    el("div", { class: "title" }, el("h1", {}, "Topics"), createButton),
     view.poll(source, el("section", {}, list.element)),
   ];
 }
 
 async function create(fields) {
   const name = fields.topic.value.trim();
-  const settings = Object.fromEntries(parsePairs(fields.settings.value).map((pair) => pair.map((text) => text.trim())));
+  const pairs = parsePairs(fields.settings.value).map((pair) => pair.map((text) => text.trim()));
+  const settings = Object.fromEntries(pairs);
+  if (Object.keys(settings).length < pairs.length) throw new Problem({ detail: "a setting is on two lines: remove one of them" });
   await change("POST", "topics", { name, partitions: optionalNumber(fields.partitions), settings });
   go(address(["topics", name]));
   notify(`Created the topic ${name}.`);
