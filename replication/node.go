@@ -185,6 +185,7 @@ func Start(o Options) (*Node, error) {
 		stop: make(chan struct{}), ended: make(chan struct{}),
 		feeds: map[core.NodeID]*feed{}, limiter: limiter{rate: o.CatchUpRate},
 	}
+	n.catalog.ExcludeFromLoad(n.log.Metrics().LastIndex)
 	n.refusals.Store(new(refusals))
 	n.gathering.unsynced = o.Core.Unsynced
 	n.gathering.solo = c.Solo()

@@ -78,3 +78,15 @@ func TestAPICursorNoticesTrimBesideAbortedRecords(t *testing.T) {
 		a.want(status, "GET "+path+"&cursor="+cursor, "")
 	}
 }
+
+// The records that a node replays at its start are not new appends.
+func TestAPINoRateAfterRestart(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1).nodes[0]
+	a := newAPI(t, n.addr)
+	a.want(http.StatusCreated, "POST /v1/topics", `{"name":"t"}`)
+	a.put("t", 0, "old")
+	n.stop()
+	n.start()
+	require.Contains(t, newAPI(t, n.addr).want(http.StatusOK, "GET /v1/topics/t", ""), `"records_per_second":0,`)
+}

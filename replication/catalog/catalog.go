@@ -484,7 +484,9 @@ func (c *Catalog) Commit(index uint64) {
 	c.commitProducers(index)
 	for c.batches.len() > 0 && c.batches.front().index <= index {
 		b := c.batches.front()
-		c.load.add(b.number, b.partition, b.gap)
+		if b.index > c.load.replayedIndex {
+			c.load.add(b.number, b.partition, b.gap)
+		}
 		b.partition.applied.end += b.count
 		b.partition.applied.bytes += uint64(b.bytes)
 		b.partition.bytes -= b.bytes

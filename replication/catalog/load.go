@@ -15,6 +15,8 @@ type load struct {
 	period   uint16          // number of the current period
 	active   []usedPartition // in the current period
 	previous []usedPartition // in the previous one
+	// replayedIndex is the last entry that the log already had at the start of the node.
+	replayedIndex uint64
 
 	gaps, previousGaps []gap // of the same periods
 }
@@ -40,6 +42,14 @@ func (l *load) add(number uint32, p *partition, skipped uint64) {
 		p.period = l.period
 		l.active = append(l.active, usedPartition{number, p.applied})
 	}
+}
+
+// ExcludeFromLoad keeps the entries up to an index out of the rates, whether or not they are committed yet. A node calls it at its
+// start, because the entries that it replays are not new appends.
+func (c *Catalog) ExcludeFromLoad(index uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.load = load{period: c.load.period + 1, since: c.load.since, began: c.load.began, replayedIndex: index}
 }
 
 // AdvanceLoad begins a new period of the load if the current one is over. Call it at least every few seconds.
