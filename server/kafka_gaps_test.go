@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/client"
@@ -148,4 +149,23 @@ func TestOldFetchWaitsAtAGap(t *testing.T) {
 		require.Equal(t, "[marker 1..9]", describeBatches(t, response))
 		r.SessionID, r.SessionEpoch, r.Topics = response.SessionID, 1, nil
 	}
+}
+
+// Many clients commit the offset after their last record. If only a gap follows, the group must not seem stalled.
+func TestGapIsNoLag(t *testing.T) {
+	t.Parallel()
+	addr, s, _ := start(t, storage.Options{})
+	importGaps(t, connect(t, addr, client.Options{}))
+	admin := kadm.NewClient(kafkaClient(t, addr))
+	for group, next := range map[string]int64{"finished": 2, "behind": 1} {
+		var offsets kadm.Offsets
+		offsets.AddOffset("in-batch", 0, next, -1)
+		offsets.AddOffset("after-batch", 0, next, -1)
+		require.NoError(t, admin.CommitAllOffsets(t.Context(), group, offsets))
+	}
+	lags := map[string]uint64{}
+	for _, l := range s.groups.Lags() {
+		lags[l.Group+" "+l.Topic] = l.Lag
+	}
+	require.Equal(t, map[string]uint64{"finished in-batch": 0, "finished after-batch": 0, "behind in-batch": 3, "behind after-batch": 9}, lags)
 }

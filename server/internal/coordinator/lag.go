@@ -48,6 +48,8 @@ type PartitionLag struct {
 	Partition int
 	Lag       uint64
 	Queue     *QueueState // nil unless the group is a share group
+
+	end uint64 // the offset up to which Lag counts
 }
 
 // GroupOffset is the offset of a group in a partition.
@@ -119,7 +121,7 @@ func totalLag(offsets []GroupOffset) (lag uint64) {
 // Lags returns the largest lags, in descending order, if this node leads. They are a part of the server's state, so it checks
 // no rights.
 func (c *Coordinator) Lags() []Lag {
-	lags := c.topicLags()
+	lags := c.withoutGaps(c.topicLags())
 	var queues []*QueueState
 	for rank := range maxPartitionLags { // so that each pair gets an age before any pair gets a second one
 		for _, l := range lags {
@@ -132,6 +134,26 @@ func (c *Coordinator) Lags() []Lag {
 	return lags
 }
 
+// withoutGaps removes the lag of partitions in which only removed or aborted records follow the group's offset. Many clients commit the
+// offset after their last record, so a group that has read everything would otherwise seem stalled. Like measureAges, it has a budget.
+func (c *Coordinator) withoutGaps(lags []Lag) []Lag {
+	r := ageReader{caller: c.broker.System(), budget: ageBytes}
+	defer r.caller.Meter.Close()
+	for i := range slices.Backward(lags) { // a small lag is more likely to be a gap
+		l := &lags[i]
+		for k := range l.Partitions {
+			p := &l.Partitions[k]
+			unread := broker.Span{Partition: broker.Named(l.Topic, int32(p.Partition)), From: p.end - p.Lag, End: p.end, Committed: true}
+			if p.Queue == nil && r.isGap(unread) {
+				l.Lag -= p.Lag
+				p.Lag = 0
+			}
+		}
+		slices.SortStableFunc(l.Partitions, func(a, b PartitionLag) int { return cmp.Compare(b.Lag, a.Lag) })
+	}
+	return largest(lags)
+}
+
 // topicLags returns the largest lags, without ages.
 func (c *Coordinator) topicLags() (lags []Lag) {
 	c.measuring.Lock()
@@ -141,7 +163,7 @@ func (c *Coordinator) topicLags() (lags []Lag) {
 		g := c.progressOf(&system, &d)
 		byTopic, positions := map[string][]PartitionLag{}, map[string]uint64{}
 		for _, o := range g.offsets {
-			byTopic[o.Topic] = append(byTopic[o.Topic], PartitionLag{int(o.Partition), o.Lag, o.Queue})
+			byTopic[o.Topic] = append(byTopic[o.Topic], PartitionLag{int(o.Partition), o.Lag, o.Queue, o.End})
 			positions[o.Topic] += o.position()
 		}
 		for topic, each := range byTopic {

@@ -48,7 +48,7 @@ func (c *Coordinator) measureAges(queues []*QueueState) {
 	r := ageReader{caller: c.broker.System(), budget: ageBytes}
 	defer r.caller.Meter.Close()
 	for _, q := range queues {
-		if ms := r.firstTimestamp(q.backlog); ms >= 0 {
+		if ms, _ := r.firstTimestamp(q.backlog); ms >= 0 {
 			q.Age = new(max(time.Since(time.UnixMilli(ms)), 0).Round(time.Millisecond).Seconds())
 		}
 	}
@@ -60,8 +60,18 @@ type ageReader struct {
 	budget int // bytes
 }
 
-// firstTimestamp returns the timestamp of the first record of a span, or NoTime.
-func (r *ageReader) firstTimestamp(s broker.Span) int64 {
+// isGap reports whether a span surely has no records. It does not look into the bucket, because that would delay each scrape.
+func (r *ageReader) isGap(s broker.Span) bool {
+	localStart, err := r.caller.LocalStart(s.Partition)
+	if err != nil || s.From < localStart {
+		return false
+	}
+	_, empty := r.firstTimestamp(s)
+	return empty
+}
+
+// firstTimestamp returns the timestamp of the first record of a span, or NoTime. empty means that the span surely has no records.
+func (r *ageReader) firstTimestamp(s broker.Span) (ms int64, empty bool) {
 	ms, found := int64(broker.NoTime), false
 	for err := error(nil); !found && err == nil && s.From < s.End && r.budget > 0; {
 		r.budget -= minAgeBytes
@@ -72,7 +82,7 @@ func (r *ageReader) firstTimestamp(s broker.Span) int64 {
 			}
 		})
 	}
-	return ms
+	return ms, !found && s.From >= s.End
 }
 
 // search returns the timestamp of a batch's first record from an offset on. If it cannot read the batch, that record has NoTime.
