@@ -111,6 +111,55 @@ func TestRightsOfConsumers(t *testing.T) {
 	}
 }
 
+// classicJoin returns the join of a static classic member, which needs no second request for its id.
+func classicJoin(group, instance string, topics ...string) *kmsg.JoinGroupRequest {
+	subscription := kmsg.ConsumerMemberMetadata{Topics: topics}
+	return &kmsg.JoinGroupRequest{
+		Version: 9, Group: group, InstanceID: &instance, SessionTimeoutMillis: 600_000, RebalanceTimeoutMillis: 600_000,
+		ProtocolType: "consumer", Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "range", Metadata: subscription.AppendTo(nil)}},
+	}
+}
+
+// A user must not learn through a classic member whether a topic exists, or take its partitions from other members.
+func TestPermissionsInMixedGroups(t *testing.T) {
+	t.Parallel()
+	ctx, c := t.Context(), startSecure(t, 1, false)
+	reader := c.kafka("reader")
+	join := func(topic string) error {
+		a, err := classicJoin("g", "old", topic).RequestWith(ctx, reader)
+		require.NoError(t, err)
+		return kerr.ErrorForCode(a.ErrorCode)
+	}
+	upgrade := func() error {
+		a, err := newHeartbeater("g", "next", "mine").RequestWith(ctx, reader)
+		require.NoError(t, err)
+		return kerr.ErrorForCode(a.ErrorCode)
+	}
+	for _, topic := range []string{"theirs", "unknown"} {
+		require.NoError(t, join(topic))
+		require.ErrorIs(t, upgrade(), kerr.TopicAuthorizationFailed)
+	}
+	require.NoError(t, join("mine"))
+	require.NoError(t, upgrade())
+	for _, topic := range []string{"theirs", "unknown", wire.UsersTopic} {
+		require.ErrorIs(t, join(topic), kerr.TopicAuthorizationFailed)
+	}
+	require.NoError(t, join("mine"))
+}
+
+// A mixed group has no leader that watches its topics, and its members with the consumer protocol may be silent.
+func TestClassicMemberNoticesANewTopic(t *testing.T) {
+	t.Parallel()
+	addr, _, _ := start(t, storage.Options{})
+	c := dial(t, addr)
+	newHeartbeater("g", "silent", "default").beat(t, c)
+	joined := askKafka[*kmsg.JoinGroupResponse](t, c, classicJoin("g", "old", "t"))
+	heartbeat := &kmsg.HeartbeatRequest{Group: "g", MemberID: joined.MemberID, Generation: joined.Generation}
+	require.Zero(t, askKafka[*kmsg.HeartbeatResponse](t, c, heartbeat).ErrorCode)
+	createTopic(t, c, "t")
+	require.Equal(t, kerr.RebalanceInProgress.Code, askKafka[*kmsg.HeartbeatResponse](t, c, heartbeat).ErrorCode)
+}
+
 func setHeartbeat(group, millis string) *kmsg.IncrementalAlterConfigsRequest {
 	return &kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{{
 		ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: group,

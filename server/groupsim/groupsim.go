@@ -25,7 +25,7 @@ type machine struct {
 // New returns an empty machine, for [sim.Options.NewGroups].
 func New(c sim.MachineConfig) sim.Groups {
 	memory := limit.NewQuota(1<<30, new(limit.Counter))
-	g := groups.New(groups.Config{Members: memory, Offsets: memory, Locks: locksOf(c)})
+	g := groups.New(groups.Config{Members: memory, Offsets: memory, Catalog: topics{c.Catalog}, Locks: locksOf(c)})
 	config := txn.Config{Memory: memory, Retention: time.Hour, Elected: c.Elected, Founding: c.Catalog.Founding, MayBegin: c.Catalog.MayBegin}
 	m := machine{txn.New(g, config), topics{c.Catalog}}
 	for number, timeout := range sim.Timeouts {

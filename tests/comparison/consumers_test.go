@@ -245,7 +245,7 @@ func TestConsumerRefusals(t *testing.T) {
 	})
 }
 
-// A group changes its protocol only while it is empty, and keeps its offsets.
+// An empty group takes the protocol of its next member, and keeps its offsets.
 func TestChangeOfProtocol(t *testing.T) {
 	compare(t, plain, kmsg.ConsumerGroupHeartbeat, func(s *script) {
 		orders, group := s.topic("orders", 1), s.name("g")
@@ -256,7 +256,6 @@ func TestChangeOfProtocol(t *testing.T) {
 		}
 		s.commit(group, orders, 0)
 		classic, c := stabilize(s.newMember("g", "a")), s.newConsumer("g", "c", orders)
-		c.beat("classic group")
 		c.ask("heartbeat to a classic group", c.withEpoch(1))
 		s.must(classic.leave())
 		c.beat("empty classic group")
@@ -265,7 +264,6 @@ func TestChangeOfProtocol(t *testing.T) {
 		classic.ask("classic sync", classic.sync())
 		classic.ask("classic leave", classic.leave())
 		classic = s.newMember("g", "b")
-		classic.ask("classic join", &classic.request)
 		s.ask("delete", &kmsg.DeleteGroupsRequest{Groups: []string{group}})
 		c.ask("leave", c.withEpoch(-1))
 		show("empty")

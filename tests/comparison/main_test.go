@@ -54,7 +54,7 @@ type setup struct {
 // sharedSettings give Kafka the timers and the policies of Zue's groups, and keep it from deleting records with old timestamps.
 var sharedSettings = []string{
 	"group.initial.rebalance.delay.ms=300", "group.min.session.timeout.ms=100", "log.initial.task.delay.ms=86400000",
-	"group.consumer.assignment.interval.ms=0", "group.consumer.assignor.offload.enable=false", "group.consumer.migration.policy=disabled",
+	"group.consumer.assignment.interval.ms=0", "group.consumer.assignor.offload.enable=false",
 	"group.share.assignment.interval.ms=0", "group.share.assignor.offload.enable=false", "group.share.min.record.lock.duration.ms=1000",
 	"share.coordinator.state.topic.num.partitions=1",
 }

@@ -73,6 +73,10 @@ func TestGroupWithConsumerProtocol(t *testing.T) {
 	b.click("Members")
 	b.see("tbody tr", "worker", "127.0.0.1", "orders 0–2")
 	b.see("main", "consumer", "uniform")
+	b.seeColumn("Protocol", "consumer")
+	// The id of a classic member begins with its client id, so this member is listed last.
+	newKafkaClient(t, c.Addrs(), kgo.ConsumerGroup("billing"), kgo.ConsumeTopics("orders"), kgo.ClientID("zzzzzz"), kgo.DisableAutoCommit())
+	b.seeColumn("Protocol", "consumer", "classic")
 	b.checkLayout("group-consumer")
 	b.click("Reset offsets")
 	b.click("Preview")

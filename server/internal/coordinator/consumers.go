@@ -22,13 +22,14 @@ const patternSteps = 500_000_000
 var errGone = fault.New(fault.NotCoordinator, "the client has closed the connection")
 
 // ConsumerHeartbeat serves a heartbeat of the consumer protocol. It needs the right read on the group, and describe on the topics that
-// it names. It sets the owner, the user and the version of the topics in r. It waits for the log only if the heartbeat or its answer
-// has news.
+// it names. To upgrade a classic group, it needs describe on the topics of all members. It sets Owner, User, TopicsVersion and
+// CheckTopic in r. It waits for the log only if the heartbeat or its answer has news.
 func (c *Coordinator) ConsumerHeartbeat(caller *broker.Caller, group string, r *groups.ConsumerRequest) (a groups.ConsumerResponse, err error) {
 	if err := checkHeartbeat(caller, group, r); err != nil {
 		return a, err
 	}
 	r.Owner, r.User, r.TopicsVersion = caller.Meter.Owner(), caller.User().Name, c.broker.Node.Catalog().TopicsVersion()
+	r.CheckTopic = func(name string) error { return caller.CheckTopic(wire.RightDescribe, name) }
 	leaves := r.Epoch < groups.JoinEpoch
 	// Each step asks this under the machine's lock, so no newer heartbeat can come between the check and the step.
 	outdated := func() bool { return !leaves && caller.Meter.Gone() }
@@ -40,12 +41,7 @@ func (c *Coordinator) ConsumerHeartbeat(caller *broker.Caller, group string, r *
 	}
 	step := peek(c, listen)
 	if step == groups.StepRegister {
-		err := c.write(caller, wire.RightRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
-			if outdated() {
-				return statelog.Change{}, errGone
-			}
-			return m.Register(now, group, r)
-		})
+		err := c.register(caller, group, r, outdated)
 		if err != nil || leaves {
 			return groups.ConsumerResponse{Epoch: r.Epoch}, err
 		}
@@ -67,6 +63,36 @@ func (c *Coordinator) ConsumerHeartbeat(caller *broker.Caller, group string, r *
 		return change, err
 	})
 	return a, err
+}
+
+// register is [groups.Machine.Register]. An upgrade parses all members while other groups wait, so it counts as a scan.
+func (c *Coordinator) register(caller *broker.Caller, group string, r *groups.ConsumerRequest, outdated func() bool) error {
+	memory := c.measure(func(m *txn.Machine) int { return m.UpgradeMemory(group) })
+	if memory > 0 && r.Epoch == groups.JoinEpoch {
+		leave, err := caller.Meter.EnterScan()
+		if err != nil {
+			return c.fault(err)
+		}
+		defer leave()
+		defer caller.Meter.Keep(caller.Meter.Taken())
+		if err := caller.Meter.Take(memory); err != nil {
+			return c.joinFault(err)
+		}
+	}
+	return c.write(caller, wire.RightRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+		if outdated() {
+			return statelog.Change{}, errGone
+		}
+		return m.Register(now, group, r)
+	})
+}
+
+// joinFault is like [Coordinator.fault] for a request that joins a group, and commits no offsets.
+func (c *Coordinator) joinFault(err error) error {
+	if errors.Is(err, fault.TooLarge) {
+		return fault.New(fault.GroupFull, "parse the subscriptions of the group: %v", err)
+	}
+	return c.fault(err)
 }
 
 // checkSubscriber checks the rights that a member needs to subscribe to topics.
@@ -106,7 +132,7 @@ func (c *Coordinator) assign(caller *broker.Caller, group string, r *groups.Cons
 		return nil
 	}
 	defer caller.Meter.Keep(caller.Meter.Taken())
-	switch err := plan.Run(&plannedTopics{c.broker.System(), caller}, caller.Meter.Take); {
+	switch err := plan.Run(&plannedTopics{c.catalog(), caller}, caller.Meter.Take); {
 	case errors.Is(err, fault.InvalidPattern):
 		return err
 	case errors.Is(err, fault.TooLarge):
@@ -123,17 +149,22 @@ func (c *Coordinator) assign(caller *broker.Caller, group string, r *groups.Cons
 
 // plannedTopics implements [groups.Topics]. Only a pattern depends on the client's rights: other members may name any topic.
 type plannedTopics struct {
-	system broker.Caller
+	*topicCatalog
 	client *broker.Caller
 }
 
-func (p *plannedTopics) Lookup(name string) (assignor.Topic, bool) {
-	t, err := p.system.Topic(name)
-	return assignor.Topic{ID: p.system.TopicID(t), Partitions: int32(len(t.Partitions))}, err == nil
+// topicCatalog implements [groups.Catalog].
+type topicCatalog struct{ system broker.Caller }
+
+func (c *Coordinator) catalog() *topicCatalog { return &topicCatalog{c.broker.System()} }
+
+func (c *topicCatalog) Lookup(name string) (assignor.Topic, bool) {
+	t, err := c.system.Topic(name)
+	return assignor.Topic{ID: c.system.TopicID(t), Partitions: int32(len(t.Partitions))}, err == nil
 }
 
-func (p *plannedTopics) Name(id [16]byte) (string, bool) {
-	t, err := p.system.TopicByID(id)
+func (c *topicCatalog) Name(id [16]byte) (string, bool) {
+	t, err := c.system.TopicByID(id)
 	return t.Name, err == nil
 }
 

@@ -83,6 +83,7 @@ func (c *Coordinator) newMachine() *txn.Machine {
 		c.term, c.elected, c.locks = term, time.Now(), new(share.Locks)
 	}
 	m := groups.New(groups.Config{
+		Catalog: c.catalog(),
 		Members: limit.NewQuota(limits.Plan.Members, &limits.Reached.Members),
 		Offsets: limit.NewQuota(limits.Plan.Offsets, &limits.Reached.Offsets), Retention: c.options.OffsetsRetention, Locks: c.locks,
 	})

@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"cmp"
+	"errors"
 	"slices"
 	"time"
 
@@ -59,12 +60,62 @@ func (p *Pending[T]) Wait(caller *broker.Caller) (none T, err error) {
 	}
 }
 
-// Join is [groups.Machine.Join]. The caller pays for the member.
+// Join is [groups.Machine.Join], or a [groups.MixedJoin] for a consumer group. The caller pays for the member.
 func (c *Coordinator) Join(caller *broker.Caller, group string, r groups.JoinRequest) *Pending[groups.JoinResponse] {
 	r.Owner = caller.Meter.Owner()
+	if caller.MayUseGroup(wire.RightRead, group) && c.hasConsumers(group) {
+		a, err := c.joinConsumers(caller, group, &r)
+		p := &Pending[groups.JoinResponse]{coordinator: c, value: a, done: make(chan error, 1)}
+		p.done <- err
+		return p
+	}
 	return begin(c, caller, group, func(m *txn.Machine, now time.Time, answer func(groups.JoinResponse, error)) statelog.Change {
 		return m.Join(now, group, r, answer)
 	})
+}
+
+// hasConsumers is [groups.Machine.HasConsumers]. If the result is out of date, the machine lets the client try again.
+func (c *Coordinator) hasConsumers(group string) bool {
+	_ = c.runner.Load(c.broker.Limits.Stopping) // the request's write gets the error, too
+	return peek(c, func(m *txn.Machine, _ time.Time) bool { return m.HasConsumers(group) })
+}
+
+// joinConsumers serves the join of a classic member to a consumer group. Like a heartbeat of the consumer protocol, it needs the
+// permission to describe its topics.
+func (c *Coordinator) joinConsumers(caller *broker.Caller, group string, r *groups.JoinRequest) (groups.JoinResponse, error) {
+	refusal := groups.JoinResponse{Member: r.Member}
+	j, err := r.Translate(group, c.catalog(), caller.Meter.Take)
+	if err != nil {
+		return refusal, c.joinFault(err)
+	}
+	if err := checkSubscriber(caller, group, j.Heartbeat.Topics); err != nil {
+		return refusal, err
+	}
+	j.Heartbeat.TopicsVersion = c.broker.Node.Catalog().TopicsVersion()
+	err = c.write(caller, wire.RightRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+		if caller.Meter.Gone() {
+			return statelog.Change{}, errGone
+		}
+		return m.RegisterClassic(now, group, j)
+	})
+	if errors.Is(err, fault.MemberIDRequired) {
+		refusal.Member = j.Heartbeat.Member
+	}
+	if err != nil {
+		return refusal, err
+	}
+	if err := c.assign(caller, group, &j.Heartbeat); err != nil {
+		return refusal, err
+	}
+	var a groups.JoinResponse
+	err = c.write(caller, wire.RightRead, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
+		change, a, err = m.ReconcileClassic(now, group, j)
+		return change, err
+	})
+	if err != nil {
+		return refusal, err
+	}
+	return a, nil
 }
 
 // Sync is [groups.Machine.Sync].
@@ -76,8 +127,23 @@ func (c *Coordinator) Sync(caller *broker.Caller, group string, r groups.SyncReq
 
 // Heartbeat is [groups.Machine.Heartbeat]. It needs the right read, and waits only if it has news for the member.
 func (c *Coordinator) Heartbeat(caller *broker.Caller, group string, s groups.Sender) error {
-	heartbeat := func(m *txn.Machine, now time.Time) error { return m.Heartbeat(now, group, s) }
-	if caller.CheckGroup(wire.RightRead, group) == nil && c.runner.Peek(heartbeat) == nil {
+	if err := caller.CheckGroup(wire.RightRead, group); err != nil {
+		return err
+	}
+	// In a mixed group, the classic members may be the only ones that are running, so they too must notice new partitions.
+	r := groups.ConsumerRequest{Member: s.ID, TopicsVersion: c.broker.Node.Catalog().TopicsVersion()}
+	needsAssignment := false
+	heartbeat := func(m *txn.Machine, now time.Time) error {
+		err := m.Heartbeat(now, group, s)
+		needsAssignment = err == nil && m.NeedsAssignment(now, group, &r)
+		return err
+	}
+	err := c.runner.Peek(heartbeat)
+	if needsAssignment {
+		_ = c.assign(caller, group, &r) // the response has no error code for this, and the next heartbeat tries again
+		err = c.runner.Peek(heartbeat)
+	}
+	if err == nil {
 		return nil
 	}
 	return c.read(caller, wire.RightRead, group, heartbeat)

@@ -141,6 +141,7 @@ type GroupMember struct {
 	ClientID   string       `json:"client_id"`
 	Host       string       `json:"host"`
 	Assignment []Assignment `json:"assignment"`
+	Type       string       `json:"type" enum:"classic,consumer,share" doc:"The protocol that the member uses. A consumer group can have classic members."`
 }
 
 // Assignment has the partitions of a topic that a member reads.
@@ -246,7 +247,11 @@ func membersOf(caller *broker.Caller, d *groups.Description) []GroupMember {
 			last := &all[len(all)-1]
 			last.Partitions = append(last.Partitions, partition)
 		})
-		members = append(members, GroupMember{m.ID, m.Instance, m.ClientID, strings.TrimPrefix(m.ClientHost, "/"), all})
+		kind := d.Kind
+		if m.Consumer != nil && m.Consumer.Classic {
+			kind = groups.Classic
+		}
+		members = append(members, GroupMember{m.ID, m.Instance, m.ClientID, strings.TrimPrefix(m.ClientHost, "/"), all, kind.String()})
 	}
 	return members
 }

@@ -25,7 +25,7 @@ func (c *Coordinator) ShareHeartbeat(caller *broker.Caller, group string, h *sha
 	if err := cmp.Or(h.Check(group), c.fault(c.runner.Load(c.broker.Limits.Stopping))); err != nil {
 		return a, err
 	}
-	topics := plannedTopics{c.broker.System(), caller}
+	topics := plannedTopics{c.catalog(), caller}
 	h.Owner, h.Lookup, h.TopicsVersion = caller.Meter.Owner(), topics.Lookup, c.broker.Node.Catalog().TopicsVersion()
 	var refused error
 	err = c.runner.Peek(func(m *txn.Machine, now time.Time) error {

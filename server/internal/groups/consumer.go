@@ -17,7 +17,7 @@ const (
 
 var errNoMemory = fault.New(fault.GroupFull, "the memory for the members of groups is used up: remove members, or raise --max-memory")
 
-// consumer is a member of a group with the consumer protocol.
+// consumer is a member of a consumer group. In a mixed group, its client may use the classic protocol.
 type consumer struct {
 	id string
 	consumerProfile
@@ -41,7 +41,9 @@ type consumerProfile struct {
 	clientID, clientHost, owner string
 	rebalance                   time.Duration
 	// The group's settings at the member's last heartbeat. A new session timeout applies only when the member learns the new interval.
+	// A classic member has its own session timeout, and no interval.
 	session, interval time.Duration
+	classic           *classicState // nil if the member uses the consumer protocol
 }
 
 // ownership has the epochs of a member, and the partitions that it holds.
@@ -132,11 +134,15 @@ func (c *consumer) updatedProfile(r *ConsumerRequest) (p consumerProfile) {
 		p = c.consumerProfile
 	}
 	settings := c.group.machine.settings[c.group.name]
-	return consumerProfile{
+	p = consumerProfile{
 		instance: valueOr(r.Instance, p.instance), rack: valueOr(r.Rack, p.rack), assignor: valueOr(r.Assignor, p.assignor),
 		clientID: r.ClientID, clientHost: r.ClientHost, owner: r.Owner, rebalance: valueOr(r.Rebalance, p.rebalance),
 		session: settings.duration(sessionTimeout), interval: settings.duration(heartbeatInterval),
 	}
+	if r.classic != nil {
+		p.classic, p.session, p.interval = r.classic, r.classicSession, 0
+	}
+	return p
 }
 
 func valueOr[T any](p *T, otherwise T) T {
@@ -149,6 +155,9 @@ func valueOr[T any](p *T, otherwise T) T {
 // memory returns the bytes that a member needs with a profile and a target. Its strings count twice, because an answer copies them.
 func (c *consumer) memory(p *consumerProfile, target []assignor.Partition) int64 {
 	text := len(c.group.name) + len(c.id) + len(p.instance) + len(p.rack) + len(p.clientID) + len(p.clientHost)
+	if p.classic != nil {
+		text += protocolsBytes(p.classic.protocols)
+	}
 	return int64(memberMemory + 2*text + partitionMemory*c.partitionCount(target))
 }
 
@@ -172,7 +181,9 @@ func (c *consumer) setProfile(all *consumers, p consumerProfile, s *subscription
 	if unknown {
 		g.saveSubscription(s)
 	}
+	c.countClassic(-1)
 	c.consumerProfile, c.subscription = p, all.subscribe(s)
+	c.countClassic(1)
 	if former != nil {
 		g.unsubscribe(former)
 	}
@@ -278,7 +289,7 @@ func (c *consumer) step(r *ConsumerRequest) {
 	if !c.canStep(r) {
 		return
 	}
-	unsaved := c.epoch == JoinEpoch
+	unsaved := c.epoch == JoinEpoch || c.classic != nil // the next leader cannot learn the epoch of a classic member from its join
 	for i, h := range c.assigned {
 		if r.takes(h) {
 			c.assigned[i].offered, unsaved = false, true

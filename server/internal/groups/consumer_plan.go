@@ -16,12 +16,17 @@ var assignors = map[string]assignor.Assignor{uniformAssignor: assignor.Uniform, 
 // Memory, in bytes, that a plan needs for a member, for a topic of a subscription, and for a partition.
 const plannedMemberMemory, plannedTopicMemory, plannedPartitionMemory = 300, 100, 100
 
-// Topics is what a [Plan] needs to know about the topics. It may change during a run.
-type Topics interface {
+// Catalog translates between the names and the ids of all topics. Its methods do not wait.
+type Catalog interface {
 	// Lookup returns the topic with a name, if it exists.
 	Lookup(name string) (assignor.Topic, bool)
 	// Name returns the name of the topic with an id, if it exists.
 	Name(id [16]byte) (string, bool)
+}
+
+// Topics is what a [Plan] needs to know about the topics. It may change during a run.
+type Topics interface {
+	Catalog
 	// Match returns the names of the topics that match a pattern, and that the user of the request may describe.
 	Match(pattern string) ([]string, error)
 }
@@ -57,6 +62,13 @@ func (c *consumer) needsAssignment(r *ConsumerRequest) bool {
 	return g.generation > all.assignedEpoch || r.TopicsVersion > all.topicsVersion || c.subscription.needsMatch(g.machine.now, r.TopicsVersion)
 }
 
+// NeedsAssignment reports whether [Machine.Plan] would return a plan. It does not visit the members.
+func (m *Machine) NeedsAssignment(now time.Time, name string, r *ConsumerRequest) bool {
+	m.now = now
+	c := m.groups[name].consumer(r.Member)
+	return c != nil && c.needsAssignment(r)
+}
+
 // assignor returns the name of the group's assignor.
 func (all *consumers) assignor() string {
 	votes := map[string]int{}
@@ -71,11 +83,10 @@ func (all *consumers) assignor() string {
 
 // Plan returns a new assignment for the group of a registered member, or nil if the group needs none. It changes no durable state.
 func (m *Machine) Plan(now time.Time, name string, r *ConsumerRequest) *Plan {
-	m.now = now
-	c := m.groups[name].consumer(r.Member)
-	if c == nil || !c.needsAssignment(r) {
+	if !m.NeedsAssignment(now, name, r) {
 		return nil
 	}
+	c := m.groups[name].consumer(r.Member)
 	all := c.group.consumers
 	p := &Plan{
 		group: name, of: all, epoch: c.group.generation, installs: all.installs, topicsVersion: r.TopicsVersion,

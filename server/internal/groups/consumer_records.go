@@ -2,6 +2,7 @@ package groups
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"slices"
 	"time"
 
@@ -42,7 +43,13 @@ func (c *consumer) saveProfile() {
 	for _, s := range []string{c.instance, c.rack, c.assignor, c.clientID, c.clientHost, c.owner} {
 		b = kbin.AppendString(b, s)
 	}
-	c.group.machine.putControl(controlKey(profileKind, c.group.name, c.id), append(b, c.subscription.key[:]...))
+	b = append(b, c.subscription.key[:]...)
+	if c.classic != nil {
+		for _, p := range c.classic.protocols {
+			b = kbin.AppendBytes(kbin.AppendString(b, p.Name), p.Metadata)
+		}
+	}
+	c.group.machine.putControl(controlKey(profileKind, c.group.name, c.id), b)
 }
 
 // decodeProfile undoes saveProfile. For a malformed value, it returns a member whose session ends at once.
@@ -50,11 +57,19 @@ func decodeProfile(value []byte) (p consumerProfile, subscriptionKey []byte) {
 	b := kbin.Reader{Src: value}
 	duration := func() time.Duration { return time.Duration(b.Int32()) * time.Millisecond }
 	version, rebalance, session, interval := b.Int8(), duration(), duration(), duration()
-	p = consumerProfile{b.String(), b.String(), b.String(), b.String(), b.String(), b.String(), rebalance, session, interval}
+	p = consumerProfile{b.String(), b.String(), b.String(), b.String(), b.String(), b.String(), rebalance, session, interval, nil}
+	subscriptionKey = b.Span(sha256.Size)
+	var protocols []Protocol
+	for len(b.Src) > 0 && len(protocols) < maxProtocols {
+		protocols = append(protocols, Protocol{b.String(), bytes.Clone(b.Bytes())})
+	}
+	if len(protocols) > 0 {
+		p.classic = &classicState{protocols: protocols}
+	}
 	if !b.Ok() || version != controlVersion {
 		return consumerProfile{}, nil
 	}
-	return p, b.Src
+	return p, subscriptionKey
 }
 
 func (s *subscription) recordKey(group string) []byte {
@@ -185,6 +200,7 @@ func (m *Machine) restoreConsumers(name string, epoch int32, saved savedConsumer
 		c.paid = payment{c.owner, c.memory(&c.consumerProfile, c.target)}
 		g.charge(c.paid)
 		all.insert(c)
+		c.countClassic(1)
 		c.restartSession()
 	}
 	return true

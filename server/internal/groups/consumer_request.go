@@ -22,6 +22,8 @@ type ConsumerRequest struct {
 	Owner, User string
 	// TopicsVersion grows when partitions are created or deleted. It is not 0, and was read before the request's assignment.
 	TopicsVersion uint64
+	// CheckTopic returns an error unless User may describe a topic. The machine calls it when the request upgrades a classic group.
+	CheckTopic func(name string) error
 
 	// These fields are nil if they have not changed since the last request.
 	Instance, Rack, Assignor *string
@@ -31,6 +33,10 @@ type ConsumerRequest struct {
 	Pattern   *string
 	// Owned has the partitions that the member reads.
 	Owned []assignor.Partition
+
+	// These fields are set only in the translation of a classic member's join.
+	classic        *classicState
+	classicSession time.Duration
 }
 
 // Check sorts the lists of a request, and refuses a request that no group accepts. The caller checks the syntax of the pattern. The

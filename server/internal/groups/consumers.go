@@ -25,6 +25,8 @@ const (
 	waitingInterval = 500 * time.Millisecond
 	// maxRemovals is the number of members that a group removes in one tick. Their tombstones take about 1 MiB at most.
 	maxRemovals = 200
+	// firstEpoch is the epoch of a new group, as in Kafka.
+	firstEpoch = 1
 )
 
 // ConsumerResponse is the answer to a [ConsumerRequest].
@@ -55,9 +57,10 @@ type consumers struct {
 	subscriptions   map[subscriptionKey]*subscription
 	held            map[assignor.Partition]struct{} // by any member
 	subscribedBytes int64                           // sum of the bytes of each member's subscription, which a description repeats
+	classicMembers  int                             // number of members that use the classic protocol
 	// credit keeps the memory for the partitions of removed members until the next assignment. So their heirs need no free memory.
 	credit payment
-	peak   int // the most members and held partitions since the maps were made
+	peak   int // the most members, held partitions and classic protocols since the maps were made
 
 	// Of the last assignment.
 	assignedEpoch int32
@@ -146,19 +149,16 @@ func (m *Machine) Reconcile(now time.Time, name string, r *ConsumerRequest) (_ s
 }
 
 // findConsumer returns the sender of a request, if it is a member that may claim this epoch. Unlike Kafka, it calls the member of a
-// missing or empty group unknown, because clients then join again instead of failing.
+// missing, empty or downgraded group unknown, because clients then join again instead of failing.
 func (m *Machine) findConsumer(name string, r *ConsumerRequest) (*consumer, error) {
 	g := m.groups[name]
-	if g != nil && g.kind != Consumer && g.state != Empty {
-		return nil, fault.New(fault.UnknownGroup, "group %s has members with the classic protocol", name)
-	}
 	c := g.consumer(r.Member)
 	if r.Instance != nil {
 		if c = g.staticConsumer(*r.Instance); c != nil && c.id != r.Member {
 			return nil, fault.New(fault.InstanceFenced, "member %s has replaced member %s as instance %s", c.id, r.Member, *r.Instance)
 		}
 	}
-	if c == nil {
+	if c == nil || c.classic != r.classic {
 		return nil, fault.New(fault.UnknownMember, "group %s has no member %s: it must give up its partitions, and join again", name, r.Member)
 	}
 	missedAnswer := r.Epoch >= c.previous && r.Epoch < c.epoch && c.lacks(r.Owned) == 0
@@ -187,11 +187,13 @@ func (g *group) staticConsumer(instance string) *consumer {
 // joinConsumer handles a request to join. A member that joins again keeps its partitions, and so does a static one that has restarted.
 func (g *group) joinConsumer(r *ConsumerRequest) error {
 	if g.consumers == nil && g.state != Empty {
-		return fault.New(fault.UnknownGroup, "group %s has members with the classic protocol: it can change its protocol only while it is empty", g.name)
+		if err := g.upgrade(r); err != nil {
+			return err
+		}
 	}
 	instance := valueOr(r.Instance, "")
 	c, static := g.consumer(r.Member), g.staticConsumer(instance)
-	if static != nil && static != c && static.epoch != StaticLeaveEpoch {
+	if static != nil && static != c && !static.yieldsTo(r) {
 		return fault.New(fault.InstanceInUse, "member %s still is instance %s: it must leave first, or its session must end", static.id, instance)
 	}
 	if c != nil && c.instance != instance {
@@ -205,6 +207,12 @@ func (g *group) joinConsumer(r *ConsumerRequest) error {
 		return fault.New(fault.GroupFull, "a group can have %d members", maxMembers)
 	}
 	return g.addConsumer(r)
+}
+
+// yieldsTo reports whether the sender of a join may replace a static member. With the classic protocol, a member does not announce
+// its restart, and a successor does not wait.
+func (c *consumer) yieldsTo(r *ConsumerRequest) bool {
+	return c.epoch == StaticLeaveEpoch || c.classic != nil || r.classic != nil
 }
 
 // addConsumer adds a new member. If it is the first one, the group changes its protocol.
@@ -222,7 +230,7 @@ func (g *group) addConsumer(r *ConsumerRequest) error {
 			g.stopExpecting(id)
 		}
 		if g.kind != Consumer {
-			g.history = history{kind: Consumer, protocolType: consumerType, generation: 1} // Kafka's first epoch
+			g.history = history{kind: Consumer, protocolType: consumerType, generation: firstEpoch}
 		}
 		g.consumers, g.state, all.assignedEpoch = all, Stable, g.generation
 	}
@@ -248,6 +256,7 @@ func (g *group) removeConsumer(c *consumer) {
 	g.unsubscribe(c.subscription)
 	delete(all.members, c.id)
 	delete(all.static, c.instance)
+	c.countClassic(-1)
 	g.refund(&c.paid)
 	if all.credit.bytes == 0 {
 		all.credit.owner = c.owner
@@ -257,7 +266,7 @@ func (g *group) removeConsumer(c *consumer) {
 	g.raiseEpoch()
 	if len(all.members) == 0 {
 		g.refund(&all.credit)
-		g.consumers, g.state = nil, Empty
+		g.consumers, g.state, g.supporters = nil, Empty, map[string]int{}
 	}
 }
 
@@ -270,21 +279,24 @@ func (all *consumers) release(partitions []holding) {
 // raiseEpoch asks for a new assignment.
 func (g *group) raiseEpoch() { g.generation, g.saved = g.generation+1, "" }
 
-// shrink frees the memory of maps that were much larger.
-func (all *consumers) shrink() {
-	n := len(all.members) + len(all.held)
+// shrinkConsumers frees the memory of maps that were much larger.
+func (g *group) shrinkConsumers() {
+	all := g.consumers
+	n := len(all.members) + len(all.held) + len(g.supporters)
 	if n < all.peak/4 {
 		all.members, all.static, all.subscriptions, all.held = remake(all.members), remake(all.static), remake(all.subscriptions), remake(all.held)
+		g.supporters = remake(g.supporters)
 		all.peak = n
 	}
 	all.peak = max(all.peak, n)
 }
 
-// tickConsumers removes the members whose session has ended, or that have not given up partitions in time.
+// tickConsumers removes the members whose session has ended, or that have not done their part of a rebalance in time.
 func (g *group) tickConsumers() {
 	var late []*consumer
 	for _, c := range g.consumers.members {
-		if g.passed(c.expires) || len(c.revoking) > 0 && g.passed(c.revokeBy) {
+		missedRevocation := len(c.revoking) > 0 && g.passed(c.revokeBy)
+		if g.passed(c.expires) || missedRevocation || c.missedRebalance() {
 			late = append(late, c)
 		}
 	}
@@ -310,7 +322,7 @@ func (g *group) consumerState() State {
 	return Stable
 }
 
-// ConsumerMember describes the parts of a [Member] that only the consumer protocol has. Do not modify its slices.
+// ConsumerMember describes the parts of a [Member] that only a consumer group has. Do not modify its slices.
 type ConsumerMember struct {
 	Rack    *string
 	Epoch   int32
@@ -318,16 +330,22 @@ type ConsumerMember struct {
 	Pattern string
 	// Assigned has the partitions that the member holds, and Target the partitions that it should have. Both are sorted.
 	Assigned, Target []assignor.Partition
+	// Classic reports that the member uses the classic protocol.
+	Classic bool
+}
+
+// sorted returns the members, sorted by id.
+func (all *consumers) sorted() []*consumer {
+	return slices.SortedFunc(maps.Values(all.members), func(a, b *consumer) int { return cmp.Compare(a.id, b.id) })
 }
 
 func (all *consumers) describe() (members []Member) {
-	for _, id := range slices.Sorted(maps.Keys(all.members)) {
-		c := all.members[id]
+	for _, c := range all.sorted() {
 		held := partitionsOf(slices.Concat(c.assigned, c.revoking))
 		slices.SortFunc(held, assignor.Compare)
 		members = append(members, Member{
-			ID: id, ClientID: c.clientID, ClientHost: c.clientHost, Instance: nonEmpty(c.instance),
-			Consumer: &ConsumerMember{nonEmpty(c.rack), c.epoch, c.subscription.names, c.subscription.pattern, held, c.target},
+			ID: c.id, ClientID: c.clientID, ClientHost: c.clientHost, Instance: nonEmpty(c.instance),
+			Consumer: &ConsumerMember{nonEmpty(c.rack), c.epoch, c.subscription.names, c.subscription.pattern, held, c.target, c.classic != nil},
 		})
 	}
 	return members
@@ -351,13 +369,17 @@ func (g *group) checkCommit(r *CommitRequest) error {
 	if c.hasEpoch(r.Generation) {
 		return nil
 	}
+	stale := fault.StaleEpoch
+	if c.classic != nil {
+		stale = fault.IllegalGeneration
+	}
 	if r.Generation > c.epoch {
-		return fault.StaleEpoch
+		return stale
 	}
 	for p := range r.Offsets {
 		h, holds := c.holding(assignor.Partition{Topic: r.TopicIDs[p.Topic], Index: p.Index})
 		if !holds || r.Generation < h.since {
-			return fault.StaleEpoch
+			return stale
 		}
 	}
 	return nil

@@ -39,7 +39,10 @@ func newScene(t *testing.T, memory int64, partitions int32) *scene {
 
 // failOver continues with a new machine.
 func (s *scene) failOver() {
-	s.Machine = New(Config{Members: limit.NewQuota(s.memory, new(limit.Counter)), Offsets: limit.NewQuota(s.memory, new(limit.Counter)), Retention: time.Hour})
+	s.Machine = New(Config{
+		Members: limit.NewQuota(s.memory, new(limit.Counter)), Offsets: limit.NewQuota(s.memory, new(limit.Counter)),
+		Catalog: topicsFor{scene: s}, Retention: time.Hour,
+	})
 	for i := range s.log {
 		require.NoError(s.t, s.Apply(&s.log[i]))
 	}
@@ -50,6 +53,9 @@ func (s *scene) commit(c statelog.Change, err error) error {
 	for _, r := range slices.Concat(c.Records, c.Control) {
 		require.NoError(s.t, s.Apply(&r))
 		s.log = append(s.log, r)
+	}
+	for _, answer := range c.Answers {
+		answer(nil)
 	}
 	return err
 }
@@ -102,6 +108,7 @@ type reader struct {
 
 func (s *scene) reader(id string, changes ...func(*ConsumerRequest)) *reader {
 	c := &reader{scene: s, group: "g", ConsumerRequest: ConsumerRequest{Member: id, Rebalance: new(20 * time.Second), Topics: []string{"t"}, Owned: []assignor.Partition{}}}
+	c.CheckTopic = func(string) error { return nil }
 	for _, change := range changes {
 		change(&c.ConsumerRequest)
 	}

@@ -24,13 +24,13 @@ type group struct {
 	name    string
 	generationState
 
-	consumers *consumers // nil, unless it has members with the consumer protocol
+	consumers *consumers // nil, unless it is a consumer group with members
 
 	// Of the classic protocol.
 	members    map[string]*member
 	static     map[string]*member // by instance
 	expected   map[string]*expectedMember
-	supporters map[string]int // number of members, by protocol
+	supporters map[string]int // number of classic members, by protocol; also in a consumer group
 	joined     int            // number of members whose join waits
 	peak       int            // the most members and expected ones since the maps were made
 
@@ -81,8 +81,9 @@ func (m *Machine) addGroup(name string) *group {
 // unused reports whether the group neither has nor expects members.
 func (g *group) unused() bool { return g.state == Empty && len(g.expected) == 0 }
 
-// settle ends an operation: it saves the group if necessary, and frees what the group no longer needs.
+// settle ends an operation: it downgrades and saves the group if necessary, and frees what the group no longer needs.
 func (g *group) settle() {
+	g.tryDowngrade()
 	offsets := g.machine.offsets[g.name]
 	// The next machine loads the saved state, so that must not be much larger than what the members pay for.
 	shrunk := g.saved != Empty && g.paid < g.paidAtSave/3*2
@@ -96,7 +97,7 @@ func (g *group) settle() {
 	}
 	g.peak = max(g.peak, n)
 	if g.consumers != nil {
-		g.consumers.shrink()
+		g.shrinkConsumers()
 	}
 	switch {
 	case g.unused() && offsets != nil:
@@ -142,15 +143,20 @@ type payment struct {
 
 // memory returns the bytes that a member needs. Its strings count twice, because a save copies them.
 func (g *group) memory(id, protocolType string, p *Profile) int64 {
-	const protocolMemory = 40
 	n := len(g.name) + len(id) + len(p.ClientID) + len(p.ClientHost) + len(protocolType)
 	if p.Instance != nil {
 		n += len(*p.Instance)
 	}
-	for _, o := range p.Protocols {
-		n += protocolMemory + len(o.Name) + len(o.Metadata)
+	return int64(memberMemory + 2*(n+protocolsBytes(p.Protocols)))
+}
+
+// protocolsBytes returns the memory for one copy of a member's protocols.
+func protocolsBytes(protocols []Protocol) (n int) {
+	const protocolMemory = 40
+	for _, p := range protocols {
+		n += protocolMemory + len(p.Name) + len(p.Metadata)
 	}
-	return int64(memberMemory + 2*n)
+	return n
 }
 
 // pay replaces a payment with another one, and reports whether the quota has allowed that.
@@ -194,6 +200,7 @@ func (g *group) passed(at time.Time) bool {
 func (g *group) tick() {
 	g.due = g.machine.now.Add(maxSession)
 	if g.consumers != nil {
+		g.forgetExpired()
 		g.tickConsumers()
 		return
 	}
@@ -204,11 +211,7 @@ func (g *group) tick() {
 			g.regroup()
 		}
 	}
-	for id, e := range g.expected {
-		if g.passed(e.expires) {
-			g.forget(id)
-		}
-	}
+	g.forgetExpired()
 	switch f, now := g.forming, g.machine.now; {
 	case g.state == Empty || !g.passed(g.deadline):
 	case g.state != Joining:
@@ -364,8 +367,8 @@ func (g *group) assign(owner string, assignments map[string][]byte) bool {
 }
 
 // countProtocols adds n to the supporters of a member's protocols.
-func (g *group) countProtocols(m *member, n int) {
-	for _, p := range m.Protocols {
+func (g *group) countProtocols(protocols []Protocol, n int) {
+	for _, p := range protocols {
 		g.supporters[p.Name] += n
 		if g.supporters[p.Name] == 0 {
 			delete(g.supporters, p.Name)

@@ -2,7 +2,7 @@
 // clock or locks: see package statelog. Its errors are kinds of package fault.
 //
 // Package share has the share groups. Each other group has one of two protocols. With the consumer protocol, the machine assigns
-// the partitions: see server/CONSUMERS.md.
+// the partitions: see server/CONSUMERS.md. Such a group can also have classic members: see server/MIXED.md.
 // With the classic protocol, the members agree on that. The states and timers follow Kafka's GroupMetadataManager:
 //
 //	Empty --join--> Joining --all have joined--> Syncing --the leader has assigned--> Stable
@@ -130,7 +130,7 @@ type Member struct {
 	Metadata, Assignment     []byte
 	// New reports that the member waits for its first generation.
 	New bool
-	// Consumer is nil with the classic protocol. Otherwise Metadata, Assignment and New are unset.
+	// Consumer is nil in a classic group. Otherwise Metadata, Assignment and New are unset.
 	Consumer *ConsumerMember
 	// Share is the same for a share group.
 	Share *share.Member
@@ -161,6 +161,8 @@ type Config struct {
 	// Members and Offsets provide the memory for them, in bytes. Each machine needs new quotas. Loaded state counts for its
 	// owners even beyond a quota.
 	Members, Offsets *limit.Quota
+	// Catalog is for mixed groups, whose classic members know topics only by name.
+	Catalog Catalog
 	// Retention is how long an offset stays that no member needs.
 	Retention time.Duration
 	// Locks is [share.Config.Locks].
@@ -267,7 +269,7 @@ func (m *Machine) Memory() (members, offsets int64) {
 }
 
 // Join adds a member to a group, or lets it take part in the next generation. This change or a later one calls answer once,
-// mostly when all members have joined. The group keeps r.Protocols.
+// mostly when all members have joined. The group keeps r.Protocols. For a consumer group with members, use a [MixedJoin].
 func (m *Machine) Join(now time.Time, name string, r JoinRequest, answer func(JoinResponse, error)) statelog.Change {
 	m.now = now
 	err := r.check(name)
@@ -327,6 +329,11 @@ func distinct(protocols []Protocol) (first []Protocol) {
 // keeps. The other members wait for it.
 func (m *Machine) Sync(now time.Time, name string, r SyncRequest, answer func(SyncResponse, error)) statelog.Change {
 	m.now = now
+	if m.HasConsumers(name) {
+		a, err := m.groups[name].syncClassic(&r)
+		reply(m, answer, a, err)
+		return m.takeChange()
+	}
 	member, err := m.find(name, r.Sender)
 	if err == nil {
 		m.update(name, func(g *group) { err = g.sync(member, &r, answer) })
@@ -350,6 +357,10 @@ func (m *Machine) find(name string, s Sender) (*member, error) {
 
 // Heartbeat keeps a member in its group. fault.Rebalancing tells it to join again.
 func (m *Machine) Heartbeat(now time.Time, name string, s Sender) error {
+	if m.HasConsumers(name) {
+		m.now = now
+		return m.groups[name].heartbeatClassic(s)
+	}
 	return m.hear(now, name, s, Joining)
 }
 
@@ -377,6 +388,10 @@ func (m *Machine) Leave(now time.Time, name string, members []Sender) (c statelo
 		return c, slices.Repeat([]error{fault.UnknownMember}, len(members)), nil
 	}
 	m.update(name, func(g *group) {
+		if g.consumers != nil {
+			refused = g.leaveConsumers(members)
+			return
+		}
 		for _, s := range members {
 			refused = append(refused, g.leave(s))
 		}

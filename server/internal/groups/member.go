@@ -29,13 +29,14 @@ type member struct {
 	id         string
 	assignment []byte
 
-	group    *group
-	paid     payment
-	expires  time.Time // end of its session, unless a request waits
-	fresh    bool      // it is new, and waits for its first generation; it expires although it waits
-	admitted bool      // its id has been in a generation, so its client keeps it
-	unsynced bool      // it has not asked for its assignment in this generation
-	restored bool      // it has sent no request to this machine yet
+	group     *group
+	paid      payment
+	expires   time.Time // end of its session, unless a request waits
+	fresh     bool      // it is new, and waits for its first generation; it expires although it waits
+	anonymous bool      // it has first joined without an id and without an instance id
+	admitted  bool      // its id has been in a generation, so its client keeps it
+	unsynced  bool      // it has not asked for its assignment in this generation
+	restored  bool      // it has sent no request to this machine yet
 
 	// Answers to the requests that wait, or nil.
 	joined func(JoinResponse, error)
@@ -124,14 +125,20 @@ func (g *group) find(s Sender) (*member, error) {
 // join handles a join request. It arranges for the answer, unless it returns an error. It sets the id of a new member in r.
 func (g *group) join(r *JoinRequest, answer func(JoinResponse, error)) error {
 	switch {
-	case g.consumers != nil || !g.supports(r):
+	case g.consumers != nil:
+		return errInterrupted
+	case !g.supports(r):
 		return fault.InconsistentProtocol
+	}
+	confirms := g.expected[r.Member] != nil && r.Instance == nil
+	isNew := r.Member == "" || confirms
+	if isNew && g.kind != Classic {
+		g.history = history{}
+	}
+	switch {
 	case r.Member == "":
-		if g.kind != Classic {
-			g.history = history{}
-		}
 		return g.joinNew(r, answer)
-	case g.expected[r.Member] != nil && r.Instance == nil:
+	case confirms:
 		g.stopExpecting(r.Member)
 		return g.add(r, r.Member, answer)
 	}
@@ -149,9 +156,9 @@ func (g *group) join(r *JoinRequest, answer func(JoinResponse, error)) error {
 	if !g.pay(&m.paid, r.Owner, g.memory(m.id, r.Type, &r.Profile)) {
 		return fault.GroupFull
 	}
-	g.countProtocols(m, -1)
+	g.countProtocols(m.Protocols, -1)
 	m.Profile = r.Profile
-	g.countProtocols(m, 1)
+	g.countProtocols(m.Protocols, 1)
 	g.await(m, answer)
 	return nil
 }
@@ -175,7 +182,7 @@ func (g *group) joinNew(r *JoinRequest, answer func(JoinResponse, error)) error 
 
 // add adds a new member, which waits for the next generation. The first member leads.
 func (g *group) add(r *JoinRequest, id string, answer func(JoinResponse, error)) error {
-	m := &member{id: id, Profile: r.Profile, fresh: true}
+	m := &member{id: id, Profile: r.Profile, fresh: true, anonymous: r.Member == "" && r.Instance == nil}
 	if !g.pay(&m.paid, r.Owner, g.memory(id, r.Type, &r.Profile)) {
 		g.joinedAll() // the others may have waited only for this member
 		return fault.GroupFull
@@ -194,6 +201,7 @@ func (g *group) add(r *JoinRequest, id string, answer func(JoinResponse, error))
 
 // replace gives a static member that has restarted a new id. The generation goes on, unless the group now prefers another
 // protocol, or the member other topics. The rest of its metadata does not count: that has the partitions that it owned.
+// The group also rebalances if it was waiting for the predecessor to give up partitions.
 func (g *group) replace(r *JoinRequest, id string, answer func(JoinResponse, error)) error {
 	old, leader := g.instance(r.Instance), g.leader
 	if !g.pay(&old.paid, r.Owner, g.memory(id, r.Type, &r.Profile)) {
@@ -205,7 +213,8 @@ func (g *group) replace(r *JoinRequest, id string, answer func(JoinResponse, err
 	if leader == old.id {
 		g.leader = id
 	}
-	if g.state != Stable || g.vote() != g.protocol || !g.sameTopics(old, m) {
+	needsAssignment := g.state != Stable || g.vote() != g.protocol || !g.sameTopics(old, m)
+	if needsAssignment || old.owesRebalance() {
 		g.await(m, answer)
 		return nil
 	}
@@ -226,7 +235,7 @@ func (g *group) insert(m *member) {
 	if m.Instance != nil {
 		g.static[*m.Instance] = m
 	}
-	g.countProtocols(m, 1)
+	g.countProtocols(m.Protocols, 1)
 	m.alive()
 }
 
@@ -237,7 +246,7 @@ func (g *group) delete(m *member, err error) {
 	if m.Instance != nil {
 		delete(g.static, *m.Instance)
 	}
-	g.countProtocols(m, -1)
+	g.countProtocols(m.Protocols, -1)
 }
 
 // drop removes a member. The caller must regroup.
@@ -299,6 +308,15 @@ func (g *group) stopExpecting(id string) {
 	unconfirmed[owner] = slices.DeleteFunc(unconfirmed[owner], func(o *expectedMember) bool { return o == e })
 	if len(unconfirmed[owner]) == 0 {
 		delete(unconfirmed, owner)
+	}
+}
+
+// forgetExpired stops waiting for the expected members whose time is up.
+func (g *group) forgetExpired() {
+	for id, e := range g.expected {
+		if g.passed(e.expires) {
+			g.forget(id)
+		}
 	}
 }
 

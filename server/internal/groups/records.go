@@ -153,9 +153,14 @@ func (g *group) save() {
 	m.change.Put(groupKey(g.name), s.value, batch.RecordHeader{Key: headerKey, Value: s.header})
 }
 
+// classicBytes returns the length of the strings, protocols and assignments in a classic group.
+func (g *group) classicBytes() int64 {
+	return (g.paid - int64(len(g.members)+len(g.expected))*memberMemory) / 2
+}
+
 // encodeMembers returns the record of a group with members. It lists only classic ones, and leaves them out if they are too large.
 func (g *group) encodeMembers() savedGroup {
-	if data := (g.paid - int64(len(g.members)+len(g.expected))*memberMemory) / 2; data <= maxSaved {
+	if g.classicBytes() <= maxSaved {
 		s := g.encode(slices.DeleteFunc(g.sorted(), func(m *member) bool { return !m.admitted }), unknownTime)
 		if len(s.value)+len(s.header) <= maxSaved {
 			return s

@@ -33,11 +33,13 @@ var golden = [][3]string{
 	},
 }
 
-// goldenControl has key and value of a member's profile, of its partitions, of its subscription, and of a group's settings.
+// goldenControl has key and value of a member's profile, of its partitions, of its subscription, of the profile of a
+// classic member, and of a group's settings.
 var goldenControl = [][3]string{
 	{"676d 000167 6d", "01 00000020 00000030 00000010 000169 000172 000572616e6765 00016b 000168 00016f " + goldenHash},
 	{"6770 000167 6d", "01 00000004 00000003 02 09000000000000000000000000000000 000400 81010201 00 01 09000000000000000000000000000000 070300 00"},
 	{"6774 000167 " + goldenHash, "01 00016f 000170 000175 00000001 000174"},
+	{"676d 000167 63", "01 00000020 00000030 00000000 0000 0000 0000 00016b 000168 00016f " + goldenHash + "000170 00000001aa 000171 00000001bb"},
 	{"6773 000167", "01 00016f 00000001 001b636f6e73756d65722e73657373696f6e2e74696d656f75742e6d73 000436303030 0000"},
 }
 
@@ -92,13 +94,16 @@ func TestGoldenControlRecords(t *testing.T) {
 	c, at := m.groups["g"].consumer("m"), func(index, since int32, offered bool) holding {
 		return holding{Partition: assignor.Partition{Topic: [16]byte{9}, Index: index}, since: since, offered: offered}
 	}
-	require.Equal(t, consumerProfile{"i", "r", "range", "k", "h", "o", 32 * time.Millisecond, 48 * time.Millisecond, 16 * time.Millisecond}, c.consumerProfile)
+	require.Equal(t, consumerProfile{"i", "r", "range", "k", "h", "o", 32 * time.Millisecond, 48 * time.Millisecond, 16 * time.Millisecond, nil}, c.consumerProfile)
 	require.Equal(t, newSubscription([]string{"t"}, "p", "u").key, c.subscription.key)
 	require.Equal(t, ownership{4, 3, []holding{at(0, 4, false), at(129, 2, true)}, []holding{at(7, 3, false)}}, c.ownership)
 	require.Equal(t, 6*time.Second, m.settings["g"].duration(sessionTimeout))
 	c.saveProfile()
 	c.savePartitions()
 	c.group.saveSubscription(c.subscription)
+	classicMember := c.group.consumer("c")
+	require.Equal(t, []Protocol{{"p", []byte{0xaa}}, {"q", []byte{0xbb}}}, classicMember.classic.protocols)
+	classicMember.saveProfile()
 	change, err := m.Configure("g", Author{Owner: "o"}, nil, false)
 	require.NoError(t, err)
 	require.Equal(t, records, change.Control)

@@ -96,3 +96,15 @@ func (g *group) markTopics(topics map[string]bool) bool {
 	}
 	return true
 }
+
+// owesRebalance reports whether a cooperative consumer has owned a partition at its last join that is not in its assignment. No other
+// member gets that partition until the next rebalance, which this member is expected to begin.
+func (m *member) owesRebalance() bool {
+	size := protocolsBytes(m.Protocols) + len(m.assignment)
+	if m.group.protocolType != consumerType || size > maxClassicProtocols { // the limit bounds the memory for parsing
+		return false
+	}
+	s, validSubscription := parseSubscription([]Protocol{{Metadata: m.metadata(m.group.protocol)}})
+	assigned, _, validAssignment := parseAssignment(m.assignment)
+	return validSubscription && validAssignment && !assigned.includes(s.owned)
+}

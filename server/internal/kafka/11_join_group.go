@@ -17,6 +17,7 @@ import (
 //
 //   - The answer follows when all members have joined. The group's leader gets all members.
 //   - A static member that restarts with other topics causes a rebalance. In Kafka, it keeps its old partitions.
+//   - A consumer group responds at once (server/MIXED.md). Unlike in Kafka, the member then needs describe on its topics.
 func init() {
 	register(api{
 		key: kmsg.JoinGroup, min: 0, max: 9, answer: reply(joinGroup),
@@ -44,7 +45,11 @@ func joinGroup(s *session, r *kmsg.JoinGroupRequest, a *kmsg.JoinGroupResponse) 
 			return err
 		}
 		refused = described[0].Err
-		for _, m := range described[0].Members {
+		members := described[0].Members
+		if refused == nil && described[0].Kind != groups.Classic { // the group was upgraded since the generation began
+			members, refused = nil, fault.Rebalancing
+		}
+		for _, m := range members {
 			if !m.New { // otherwise it has come since the generation began
 				a.Members = append(a.Members, kmsg.JoinGroupResponseMember{MemberID: m.ID, InstanceID: m.Instance, ProtocolMetadata: m.Metadata})
 			}

@@ -20,8 +20,8 @@ func init() {
 	register(api{key: kmsg.ConsumerGroupDescribe, min: 0, max: 1, answer: reply(consumerGroupDescribe), layout: []field{values(text), fixed(1)}})
 }
 
-// consumerMemberType is the type of a member with the consumer protocol.
-const consumerMemberType = 1
+// The types of members, which say what protocol they use.
+const classicMemberType, consumerMemberType int8 = 0, 1
 
 // hiddenTopics is Kafka's text for a group whose members read a topic that the client may not describe.
 const hiddenTopics = "The group has described topic(s) that the client is not authorized to describe."
@@ -69,10 +69,13 @@ func (s *session) describeConsumers(d *groups.Description, out *kmsg.ConsumerGro
 		return a
 	}
 	for _, m := range d.Members {
-		c := m.Consumer
+		c, memberType := m.Consumer, consumerMemberType
+		if c.Classic {
+			memberType = classicMemberType
+		}
 		members = append(members, kmsg.ConsumerGroupDescribeResponseGroupMember{
 			MemberID: m.ID, InstanceID: m.Instance, RackID: c.Rack, MemberEpoch: c.Epoch, ClientID: m.ClientID, ClientHost: m.ClientHost,
-			SubscribedTopics: c.Topics, SubscribedTopicRegex: &c.Pattern, MemberType: consumerMemberType,
+			SubscribedTopics: c.Topics, SubscribedTopicRegex: &c.Pattern, MemberType: memberType,
 			Assignment: assignment(c.Assigned), TargetAssignment: assignment(c.Target),
 		})
 	}

@@ -178,7 +178,7 @@ func (s *session) nodeConfigs(b *brokers, defaults []broker.Setting) (all []conf
 	add("offset.metadata.max.bytes", integer, groups.MaxMetadata, 4096, "The longest text of a committed offset.")
 	add("group.coordinator.rebalance.protocols", list, "classic,consumer", nil, "The protocols of groups.")
 	add("group.consumer.assignors", list, "uniform,range", "uniform,range", "The assignors of the consumer protocol. The first one is the default.")
-	add("group.consumer.migration.policy", kmsg.ConfigTypeString, "disabled", "bidirectional", "A group changes its protocol only while it is empty.")
+	add("group.consumer.migration.policy", kmsg.ConfigTypeString, "bidirectional", "bidirectional", "A running group can change its protocol, in both directions.")
 	return all
 }
 

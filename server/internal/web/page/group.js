@@ -50,11 +50,12 @@ function unreadRecords({ topic, partition, offset }) {
 const memberList = {
   noun: "member",
   key: (m) => m.id,
-  text: (m) => [m.id, m.instance, m.client_id, m.host].join(" "),
+  text: (m) => [m.id, m.instance, m.client_id, m.host, m.type].join(" "),
   columns: [
     { title: "Member", field: "id", cell: (m) => [m.id, m.instance && quiet(` (instance ${m.instance})`)] },
     { title: "Client", field: "client_id", cell: (m) => m.client_id },
     { title: "Host", field: "host", cell: (m) => m.host },
+    { title: "Protocol", field: "type", cell: (m) => m.type },
     { title: "Partitions", cell: (m) => m.assignment.map((a) => el("div", {}, topicLink(a.topic), " ", ranges(a.partitions))) },
   ],
 };
