@@ -56,8 +56,8 @@ With --follow, it then waits for new records. It prints only committed records, 
 records before it could read them.
 
 With --group, consume joins a consumer group, reads the partitions that it gets from the group's offsets on, and commits
-what it has printed. A new group starts with the first records. consume uses the classic protocol, so it cannot join
-members with the consumer protocol.
+what it has printed. A new group starts with the first records. If other members use the consumer protocol, add --follow,
+because they hand over partitions only after consume has joined.
 
 ` + formatHelp,
 		Example: `  zue-client consume orders

@@ -345,7 +345,7 @@ func explainGroup(name string, err error) error {
 	case errors.Is(err, kerr.GroupAuthorizationFailed):
 		return fmt.Errorf("the user may not use group %q: %s", name, hintRights)
 	case errors.Is(err, kerr.InconsistentGroupProtocol):
-		return fmt.Errorf("cannot join group %q: it is a share group, or its members use the consumer protocol, or none of the assignors range, roundrobin and sticky: "+
+		return fmt.Errorf("cannot join group %q: it is a share group, or its members use none of the assignors range, roundrobin and sticky: "+
 			"stop them first, or use another group", name)
 	}
 	return fmt.Errorf("group %q: %w", name, err)

@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 )
 
-// describedMember is a member with the consumer protocol in the output of describe.
+// describedMember is a member of a consumer group in the output of describe.
 type describedMember struct {
 	Client  string   `json:"client"`
 	Host    string   `json:"host"`
@@ -23,10 +23,15 @@ type describedMember struct {
 	Missing    int `json:"missing"`
 	// Restarting reports a static member that has left, and whose session has not ended.
 	Restarting bool `json:"restarting,omitempty"`
+	// Classic reports a member that uses the classic protocol, as during a migration.
+	Classic bool `json:"classic,omitempty"`
 }
 
 // staticLeaveEpoch is the epoch of a static member that restarts.
 const staticLeaveEpoch = -2
+
+// classicMemberType is Kafka's type of a member that uses the classic protocol.
+const classicMemberType = 0
 
 // consumerMembers returns the members of a group with the consumer protocol. It returns none for a classic group.
 func consumerMembers(ctx context.Context, c *kadm.Client, group string) (members []describedMember, err error) {
@@ -39,6 +44,7 @@ func consumerMembers(ctx context.Context, c *kadm.Client, group string) (members
 			Client: m.ClientID, Host: m.ClientHost, Topics: append([]string{}, m.SubscribedTopics...), Pattern: *cmp.Or(m.SubscribedTopicRegex, new("")),
 			Partitions: countWithout(m.Assignment, nil), Surplus: countWithout(m.Assignment, m.TargetAssignment),
 			Missing: countWithout(m.TargetAssignment, m.Assignment), Restarting: m.MemberEpoch == staticLeaveEpoch,
+			Classic: m.MemberType == classicMemberType,
 		})
 	}
 	return members, err
@@ -60,6 +66,9 @@ func formatMembers(members []describedMember) string {
 	t.add("member\tpartitions\tto give up\tto get\tsubscription")
 	for _, m := range members {
 		name, subscription := printable(m.Client+m.Host), m.Topics
+		if m.Classic {
+			name += " (classic)"
+		}
 		if m.Restarting {
 			name += " (restarting)"
 		}

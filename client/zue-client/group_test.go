@@ -103,7 +103,7 @@ worker/127.0.0.1  1           0           0       default
 	}
 	require.Contains(t, run("", "group reset billing --to 0 --dry-run").stderr, "has members")
 	require.Contains(t, run("", "group reset audit --to-group billing --json").stdout, `"old":3,"new":1`)
-	require.Contains(t, run("", "consume default -g billing --follow").stderr, "its members use the consumer protocol")
+	require.Contains(t, run("", "consume default -g billing").stderr, `the other members of group "billing" have all partitions`)
 
 	require.NoError(t, member.LeaveGroupContext(t.Context()))
 	require.Contains(t, run("", "group reset billing --to 2 --json").stdout, `"old":1,"new":2`)
@@ -137,6 +137,19 @@ member                    partitions  to give up  to get  subscription
 a/127.0.0.1 (restarting)  4           2           0       pattern ord.*
 b/127.0.0.1               0           0           2       pattern ord.*
 `)
+
+	c, err := kgo.NewClient(kgo.SeedBrokers("127.0.0.1:"+port), kgo.ClientID("c"))
+	require.NoError(t, err)
+	defer c.Close()
+	subscription := kmsg.ConsumerMemberMetadata{Topics: []string{"default"}}
+	join := kmsg.JoinGroupRequest{
+		Group: "g", InstanceID: new("c"), SessionTimeoutMillis: 600_000, RebalanceTimeoutMillis: 600_000, ProtocolType: "consumer",
+		Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "range", Metadata: subscription.AppendTo(nil)}},
+	}
+	_, err = join.RequestWith(t.Context(), c)
+	require.NoError(t, err)
+	require.Contains(t, run("", "group describe g").stdout, "c/127.0.0.1 (classic)     1           0           0       default\n")
+	require.Contains(t, run("", "group describe g --json").stdout, `"classic":true`)
 }
 
 func TestGroupAlter(t *testing.T) {
