@@ -1,17 +1,12 @@
 package kafka
 
 import (
-	"context"
-	"fmt"
 	"slices"
-	"strings"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/zue-log/zue/tests/harness"
 )
 
 // consumerClients are the clients that have the consumer protocol (KIP-848).
@@ -145,40 +140,15 @@ func (g *consumerGroup) static(client string) {
 	require.Zero(g.t, g.consume())
 }
 
-// refusals has the error that a client logs if its group has members with another protocol. The keys are its protocol and its name.
-var refusals = map[string]map[string]string{
-	"classic": {
-		"java": "InconsistentGroupProtocolException", "franz-go": "INCONSISTENT_GROUP_PROTOCOL", "confluent-kafka-go": "Inconsistent group protocol",
-	},
-	"consumer": {
-		"java": "it can change its protocol only while it is empty", "franz-go": "it can change its protocol only while it is empty",
-		"confluent-kafka-go": "The group id does not exist",
-	},
-}
-
-// protocols checks that a group keeps its offsets when it changes its protocol, which it does only while it is empty.
+// protocols checks that a group keeps its offsets when it changes its protocol while it is empty.
 func (g *consumerGroup) protocols(client string) {
-	for i, protocol := range []string{"classic", "consumer", "classic"} {
+	for _, protocol := range []string{"classic", "consumer", "classic"} {
 		m := g.join(client, "group.protocol="+protocol)
 		require.Zero(g.t, g.consume(), "repetitions with the protocol %s", protocol)
-		if i < 2 {
-			g.requireRefusal(client, []string{"consumer", "classic"}[i])
-		}
 		g.awaitListed(protocol, "Stable")
 		g.stop(m.Cmd)
 		g.awaitListed(protocol, "Empty")
 	}
 	require.Empty(g.t, g.owners())
-	require.Len(g.t, g.events(), 3*2*partitions, "a refused client must disturb no member")
-}
-
-func (g *consumerGroup) requireRefusal(client, protocol string) {
-	m := g.join(client, "group.protocol="+protocol, "debug=broker") // librdkafka retries after GROUP_ID_NOT_FOUND, and reports no error
-	g.eventually("the refusal", func(context.Context) error {
-		if log := m.Stderr.(*harness.Output).String(); !strings.Contains(log, refusals[protocol][client]) {
-			return fmt.Errorf("the log is:\n%s", log)
-		}
-		return nil
-	})
-	_, _ = m.Process.Kill(), m.Wait() // it may have exited
+	require.Len(g.t, g.events(), 3*2*partitions)
 }

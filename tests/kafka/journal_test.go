@@ -85,12 +85,12 @@ func (m journalMember) franzOptions() []kgo.Opt {
 		kgo.SeedBrokers(strings.Split(m.servers, ",")...), kgo.ClientID(m.settings["client.id"]), kgo.MetadataMinAge(heartbeat),
 		kgo.ConsumerGroup(m.settings["group.id"]), kgo.ConsumeTopics(m.topic), kgo.AutoCommitMarks(), kgo.AutoCommitInterval(heartbeat),
 		kgo.OnPartitionsAssigned(m.franzCallback("assigned")), kgo.OnPartitionsRevoked(m.franzCallback("revoked")),
-		kgo.OnPartitionsLost(m.franzCallback("lost")), kgo.BlockRebalanceOnPoll(),
+		kgo.OnPartitionsLost(m.franzCallback("lost")), kgo.BlockRebalanceOnPoll(), kgo.HeartbeatInterval(heartbeat),
 	}
 	if m.settings["group.protocol"] == "consumer" {
 		opts = append(opts, kgo.ServerSideBalancer())
 	}
-	if m.settings["group.remote.assignor"] == "range" {
+	if m.settings["group.remote.assignor"] == "range" || m.settings["partition.assignment.strategy"] == "range" {
 		opts = append(opts, kgo.Balancers(kgo.RangeBalancer()))
 	}
 	if instance := m.settings["group.instance.id"]; instance != "" {
