@@ -279,21 +279,25 @@ func (r *repair) try() (again bool, err error) {
 	if err := l.forgetSummaries(spanOf(old), addsNothing); err != nil {
 		return false, errors.Join(err, l.discard(s))
 	}
+	renamed, err := l.takeNames(s)
+	if !renamed && IsFull(err) {
+		return false, errors.Join(err, l.discard(s))
+	}
+	if err != nil {
+		return false, l.fail(errors.Join(err, s.release()))
+	}
 	if err := errors.Join(r.swap(old, s), unpin()); err != nil {
 		return false, l.fail(err)
 	}
 	return false, nil
 }
 
-// swap replaces old with s in the log. Readers with a lease keep old. After an error, the log must fail: only opening it
+// swap replaces old with s, which has taken its names. Readers with a lease keep old. After an error, the log must fail: only opening it
 // again can tell which of the two it has. l.mu must be held, and no write or sync may be running.
 func (r *repair) swap(old, s *segment) error {
 	l := r.log
 	// The batches stay where they are.
 	s.partitions.live.Store(old.partitions.live.Load())
-	if err := l.takeNames(s); err != nil {
-		return errors.Join(err, s.release())
-	}
 	if err := l.exchange(old, s); err != nil {
 		return err
 	}

@@ -476,3 +476,26 @@ func repairOne(t *testing.T, l *Log, rng *rand.Rand) {
 	require.NoError(t, err)
 	require.Empty(t, ranges)
 }
+
+// A full disk can also refuse a rename. If that is the first rename of a repair, nothing has changed, so the log must keep working.
+func TestRepairCannotRename(t *testing.T) {
+	for _, i := range []uint64{3, 99} {
+		m := newRepairTest(t, vfs.NewMem(), Options{})
+		m.flip(i, 10)
+		m.mem.Inject(func(op vfs.Op, _ string) error {
+			if op == vfs.OpRename {
+				return syscall.ENOSPC
+			}
+			return nil
+		})
+		for _, entries := range [][]Entry{m.of(i, i), nil} {
+			err := m.l.Repair(i, entries)
+			require.True(t, IsFull(err), "%v", err)
+		}
+		m.mem.Inject(nil)
+		m.append(100)
+		require.NoError(t, m.l.Repair(i, m.of(i, i)))
+		m.whole(m.l)
+		m.reopened()
+	}
+}

@@ -221,24 +221,25 @@ func (l *Log) exchange(old, s *segment) error {
 }
 
 // takeNames gives the files of s, a copy, the names of the segment that it replaces. The .log file is renamed durably,
-// unless s has the segment's own.
-func (l *Log) takeNames(s *segment) error {
+// unless s has the segment's own. renamed reports whether any file has its new name, also after an error.
+func (l *Log) takeNames(s *segment) (renamed bool, err error) {
 	if path := l.path(layout.SegmentName(s.first())); s.path != path {
 		if err := l.fs.Rename(s.path, path); err != nil {
-			return err
+			return false, err
 		}
 		s.path = path
+		renamed = true
 		if err := l.fs.SyncDir(l.dir); err != nil {
-			return err
+			return true, err
 		}
 	}
 	// The index comes last: if a crash undid the first rename, the old segment would get the new index, and may be
 	// sealed, while the new index may belong to an unsealed segment.
 	if err := l.fs.Rename(s.ix.path, s.indexPath()); err != nil {
-		return err
+		return renamed, err
 	}
 	s.ix.path = s.indexPath()
-	return nil
+	return true, nil
 }
 
 // copyTo writes the segment's bytes in [from, to) to the same position of f, which may be the segment's own file. It
