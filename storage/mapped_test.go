@@ -51,7 +51,7 @@ func TestMappingsAreBounded(t *testing.T) {
 	require.Equal(t, segmentValue(0), string(rec.Value))
 	lease.Release()
 	bounded()
-	report, err := l.VerifyPaced(t.Context(), func(int64) error { bounded(); return nil }, nil)
+	report, err := l.VerifyPaced(t.Context(), 0, func(int64) error { bounded(); return nil }, nil)
 	require.NoError(t, err)
 	require.EqualValues(t, 30, report.Entries)
 	require.NoError(t, l.Close())

@@ -49,18 +49,32 @@ func (r *Report) AddEntry(e *Entry) {
 // If ctx is done or the log is closed, Verify stops. It returns the report up to there, and the error of ctx or
 // ErrClosed. Damage is not an error.
 func (l *Log) Verify(ctx context.Context, report func(*CorruptionError)) (Report, error) {
-	return l.VerifyPaced(ctx, nil, report)
+	return l.VerifyPaced(ctx, 0, nil, report)
 }
 
 // VerifyPaced is like [Log.Verify], but lets the caller limit the load on the disk. After about each MiB of entries,
 // and at the end, it calls pace with the number of bytes read since the last call. pace may wait. If it returns an
 // error, VerifyPaced stops and returns this error. pace may be nil.
-func (l *Log) VerifyPaced(ctx context.Context, pace func(bytes int64) error, report func(*CorruptionError)) (Report, error) {
+//
+// start is the fraction of the segments that it checks last. For example, with 0.75 it checks the newest quarter, and then continues
+// with the oldest segment. A caller that is often interrupted can vary start, so that it does not always miss the same segments.
+func (l *Log) VerifyPaced(ctx context.Context, start float64, pace func(bytes int64) error, report func(*CorruptionError)) (Report, error) {
 	v := logVerify{log: l, ctx: ctx, pace: pace, tell: report}
-	for _, s := range *l.segments.Load() {
-		if err := v.segment(s); err != nil {
-			return v.report, fmt.Errorf("verify: %w", err)
+	segments := *l.segments.Load()
+	first := int(start * float64(len(segments)))
+	if first < 0 || first >= len(segments) {
+		first = 0
+	}
+	for _, run := range [][]*segment{segments[first:], segments[:first]} {
+		v.known = false
+		for _, s := range run {
+			if err := v.segment(s); err != nil {
+				return v.report, fmt.Errorf("verify: %w", err)
+			}
 		}
+	}
+	if first > 0 && l.has(segments[first]) {
+		v.checkFollows(segments[first]) // its predecessor was read last
 	}
 	if err := v.wait(); err != nil {
 		return v.report, fmt.Errorf("verify: %w", err)
@@ -106,11 +120,16 @@ func (v *logVerify) segment(s *segment) error {
 	return errors.Join(v.walk(s), s.release())
 }
 
-// walk checks the entries of s. The caller holds a reference to s.
-func (v *logVerify) walk(s *segment) error {
+// checkFollows reports a gap between the last entry read and s.
+func (v *logVerify) checkFollows(s *segment) {
 	if v.known && s.before != v.at {
 		v.damage(s.corrupt(0, v.at.Index+1, v.at.Offset, layout.Gap(v.at, s.before)))
 	}
+}
+
+// walk checks the entries of s. The caller holds a reference to s.
+func (v *logVerify) walk(s *segment) error {
+	v.checkFollows(s)
 	v.report.Segments++
 	v.log.mu.Lock()
 	if s.sealed {

@@ -135,7 +135,7 @@ func TestVerifyPaced(t *testing.T) {
 		require.NoError(t, err)
 	}
 	total, calls := int64(0), 0
-	report, err := l.VerifyPaced(t.Context(), func(n int64) error {
+	report, err := l.VerifyPaced(t.Context(), 0, func(n int64) error {
 		total += n
 		calls++
 		require.Less(t, n, int64(verifyStep+200_000))
@@ -146,7 +146,7 @@ func TestVerifyPaced(t *testing.T) {
 	require.GreaterOrEqual(t, calls, 4)
 
 	stop := errors.New("stop")
-	_, err = l.VerifyPaced(t.Context(), func(int64) error { return stop }, nil)
+	_, err = l.VerifyPaced(t.Context(), 0, func(int64) error { return stop }, nil)
 	require.ErrorIs(t, err, stop)
 }
 
@@ -162,7 +162,7 @@ func TestVerifyBesideTruncation(t *testing.T) {
 	require.NoError(t, err)
 	defer lease.Release()
 	truncated := false
-	report, err := l.VerifyPaced(t.Context(), func(int64) error {
+	report, err := l.VerifyPaced(t.Context(), 0, func(int64) error {
 		if truncated {
 			return nil
 		}
@@ -173,4 +173,17 @@ func TestVerifyBesideTruncation(t *testing.T) {
 	require.Empty(t, report.Damage)
 	require.Equal(t, len(starts)-1, report.Segments)
 	require.NoError(t, l.Close())
+}
+
+func TestVerifyWrapsAround(t *testing.T) {
+	m := newRepairTest(t, vfs.NewMem(), Options{})
+	m.flip(3, 10)
+	m.flip(99, 10)
+	for start, want := range map[float64][]uint64{0: {3, 99}, 0.5: {99, 3}, 0.99: {99, 3}, 1: {3, 99}, -1: {3, 99}} {
+		var found []uint64
+		report, err := m.l.VerifyPaced(t.Context(), start, nil, func(e *CorruptionError) { found = append(found, e.Index) })
+		require.NoError(t, err)
+		require.Equal(t, want, found, start)
+		require.EqualValues(t, repairEntries-2, report.Entries, start)
+	}
 }

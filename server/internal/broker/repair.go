@@ -2,6 +2,7 @@ package broker
 
 import (
 	"errors"
+	"math/rand/v2"
 	"strings"
 	"time"
 
@@ -17,6 +18,10 @@ const (
 	repairTimeout = 3 * time.Second
 	repairPoll    = 5 * time.Millisecond
 )
+
+// scrubStart is where in the log the scrubs of this process begin, as a fraction. It is random, because a node that restarts more often than
+// a scrub takes would otherwise never check its newest segments.
+var scrubStart = rand.Float64()
 
 // foundDamage tells the node of damage, and reports whether the repair needs another node's copy.
 func (b *Broker) foundDamage(e *storage.CorruptionError) (needsCopy bool) {
@@ -60,7 +65,7 @@ func (b *Broker) scrubRegularly() {
 // Scrub reads the log once, at ScrubRate. The node repairs the damage that it finds.
 func (b *Broker) Scrub() {
 	began, damaged := time.Now(), int64(0)
-	report, err := b.Log.VerifyPaced(b.Limits.Stopping, func(n int64) error {
+	report, err := b.Log.VerifyPaced(b.Limits.Stopping, scrubStart, func(n int64) error {
 		return limit.Sleep(b.Limits.Stopping, time.Duration(float64(n)/float64(b.ScrubRate)*float64(time.Second)))
 	}, func(e *storage.CorruptionError) {
 		b.Logger.Error("scrub found damage", "err", e)
