@@ -64,6 +64,34 @@ func TestQueueOverview(t *testing.T) {
 	require.Contains(t, newAPI(t, led.addr).want(http.StatusOK, "GET /metrics", ""), `zue_queue_oldest_record_age_seconds{group="g",topic="jobs"} 0`)
 }
 
+// A reset in several entries could be interrupted by a failover or a limit.
+func TestResetOfWideQueueIsOneEntry(t *testing.T) {
+	t.Parallel()
+	const partitions = 10_000
+	addr, _, log := start(t, storage.Options{})
+	newAPI(t, addr).want(http.StatusCreated, "POST /v1/topics", fmt.Sprintf(`{"name":"wide","partitions":%d}`, partitions))
+	offsets := kadm.Offsets{}
+	for i := range int32(partitions) {
+		offsets.AddOffset("wide", i, 0, -1)
+	}
+	admin := kadm.NewClient(kafkaClient(t, addr))
+	before := log.LastPlace().Index
+	_, err := admin.AlterShareGroupOffsets(t.Context(), strings.Repeat("g", 190), offsets)
+	require.NoError(t, err)
+	mostRecords := uint64(0)
+	for index := before; index < log.LastPlace().Index; index++ {
+		from, err := log.PlaceAfter(index)
+		require.NoError(t, err)
+		to, err := log.PlaceAfter(index + 1)
+		require.NoError(t, err)
+		mostRecords = max(mostRecords, to.Offset-from.Offset)
+	}
+	require.GreaterOrEqual(t, mostRecords, uint64(partitions))
+
+	_, err = admin.AlterShareGroupOffsets(t.Context(), strings.Repeat("g", 1024), offsets)
+	require.NoError(t, err, "the longest name needs several entries")
+}
+
 func TestAgesHaveABudget(t *testing.T) {
 	t.Parallel()
 	const partitions, reads = 4100, 4096

@@ -101,23 +101,35 @@ func stableLag(ctx context.Context, c *kadm.Client, groups ...string) (kadm.Desc
 
 // hasMembers reports whether a group of any type has members. The error is kerr.GroupIDNotFound if it does not exist.
 func hasMembers(ctx context.Context, c *kadm.Client, group string) (bool, error) {
+	found, err := probeGroup(ctx, c, group)
+	return found.hasMembers, err
+}
+
+// groupProbe has what the descriptions of all types of groups have in common.
+type groupProbe struct {
+	hasMembers bool
+	permitted  []kadm.ACLOperation // what the user may do with the group; empty if unknown
+}
+
+// probeGroup describes a group of any type. The error is kerr.GroupIDNotFound if it does not exist.
+func probeGroup(ctx context.Context, c *kadm.Client, group string) (groupProbe, error) {
 	classic, err := c.DescribeGroups(ctx, group)
 	err = cmp.Or(err, classic[group].Err)
 	if !errors.Is(err, kerr.GroupIDNotFound) || group == "" { // the next request refuses the empty name
-		return len(classic[group].Members) > 0, err
+		return groupProbe{len(classic[group].Members) > 0, classic[group].AuthorizedOperations}, err
 	}
 	consumer, err := c.DescribeConsumerGroups(ctx, group)
 	if errors.Is(err, kerr.TopicAuthorizationFailed) { // a member reads a topic that the user may not describe
-		return true, nil
+		return groupProbe{hasMembers: true}, nil
 	}
 	if err = cmp.Or(err, consumer[group].Err); !errors.Is(err, kerr.GroupIDNotFound) {
-		return len(consumer[group].Members) > 0, err
+		return groupProbe{len(consumer[group].Members) > 0, consumer[group].AuthorizedOperations}, err
 	}
 	share, err := findShareGroup(ctx, c, group)
 	if errors.Is(err, kerr.TopicAuthorizationFailed) {
-		return true, nil
+		return groupProbe{hasMembers: true}, nil
 	}
-	return len(share.Members) > 0, err
+	return groupProbe{len(share.Members) > 0, share.AuthorizedOperations}, err
 }
 
 // visibleLags is like stableLag, but leaves out the groups whose members read topics that the user may not describe.

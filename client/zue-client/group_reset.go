@@ -143,12 +143,11 @@ func (a *app) resetGroup(ctx context.Context, c *kadm.Client, group string, topi
 	if err != nil {
 		return fmt.Errorf("nothing was changed: %w", err)
 	}
+	if err := checkReadable(ctx, c, offsets.TopicsSet().Topics()); err != nil {
+		return fmt.Errorf("nothing was changed: %w", err)
+	}
 	if o.dryRun {
-		defer a.warn("dry run: nothing was changed")
-		if busy, _ := hasMembers(ctx, c, group); busy { // without an answer, there is no warning
-			a.warn("%v", explainGroup(group, kerr.NonEmptyGroup))
-		}
-		return a.printReset(old, offsets)
+		return a.previewReset(ctx, c, group, old, offsets)
 	}
 	changed, err := commit(ctx, c, group, offsets)
 	if len(changed) == 0 {
@@ -158,6 +157,37 @@ func (a *app) resetGroup(ctx context.Context, c *kadm.Client, group string, topi
 		err = fmt.Errorf("changed only the offsets above: %w", err)
 	}
 	return cmp.Or(err, a.printReset(old, changed))
+}
+
+// checkReadable returns an error unless the user may read all topics. Kafka's protocol skips the forbidden topics of a commit and applies
+// the others, which would leave a group half reset.
+func checkReadable(ctx context.Context, c *kadm.Client, topics []string) error {
+	metadata, err := c.Metadata(kadm.WithAuthorizedOps(ctx), topics...)
+	if err != nil {
+		return fmt.Errorf("check the permissions on the topics: %w", err)
+	}
+	for _, t := range metadata.Topics.Sorted() {
+		if t.Err != nil {
+			return fmt.Errorf("topic %q: %w", t.Topic, t.Err)
+		}
+		if !slices.Contains(t.AuthorizedOperations, kadm.OpRead) {
+			return fmt.Errorf("the user may not read topic %q: %s", t.Topic, hintRights)
+		}
+	}
+	return nil
+}
+
+// previewReset prints the result of --dry-run, and says if the group would refuse the reset.
+func (a *app) previewReset(ctx context.Context, c *kadm.Client, group string, old, offsets kadm.Offsets) error {
+	found, _ := probeGroup(ctx, c, group) // with --create, it may not exist
+	if len(found.permitted) > 0 && !slices.Contains(found.permitted, kadm.OpRead) {
+		return explainGroup(group, kerr.GroupAuthorizationFailed)
+	}
+	defer a.warn("dry run: nothing was changed")
+	if found.hasMembers {
+		a.warn("%v", explainGroup(group, kerr.NonEmptyGroup))
+	}
+	return a.printReset(old, offsets)
 }
 
 // commitOffsets returns the offsets that the server has accepted, and the first failure. The server judges each partition by itself.

@@ -233,11 +233,12 @@ func TestGroupResetReadsItsInputFirst(t *testing.T) {
 	require.Contains(t, got.stderr, "line 1: must be a topic, a partition and an offset")
 }
 
-// The server accepts or refuses each topic of a commit by itself.
+// The server accepts or refuses each topic of a commit by itself, but a reset must change all topics or none.
 func TestGroupsWithFewRights(t *testing.T) {
 	const password = "a password"
 	c := zuetest.Start(t, zuetest.Topic("open", 1), zuetest.Topic("closed", 1), zuetest.User("root", password),
-		zuetest.User("ann", password, wire.Grant{Right: wire.RightRead, Pattern: "open"}, wire.Grant{Right: wire.RightDescribe, Pattern: "closed"}))
+		zuetest.User("ann", password, wire.Grant{Right: wire.RightRead, Pattern: "open"}, wire.Grant{Right: wire.RightDescribe, Pattern: "closed"},
+			wire.Grant{Right: wire.RightDescribe, Pattern: "group:reserved", ACL: true}))
 	file := filepath.Join(t.TempDir(), "password")
 	require.NoError(t, os.WriteFile(file, []byte(password), 0o600))
 	t.Setenv("ZUE_PASSWORD_FILE", file)
@@ -248,13 +249,27 @@ func TestGroupsWithFewRights(t *testing.T) {
 	require.Equal(t, exitOK, run("b\n", "produce closed --user root").code)
 	require.Equal(t, ok("a\nb\n"), run("", "consume open closed -g g --user root"))
 
-	got := run("", "group reset g --to earliest --user ann")
-	require.Equal(t, exitFailed, got.code)
-	require.Equal(t, "topic  partition  old  new\nopen   0          1    0\n", got.stdout)
-	require.Contains(t, got.stderr, `changed only the offsets above: group "g": closed/0: TOPIC_AUTHORIZATION_FAILED`)
+	require.Equal(t, exitOK, run("", "group reset queue open closed --to latest --create --share --user root").code)
+	require.Equal(t, exitOK, run("", "group reset reserved open --to latest --create --user root").code)
+	require.Equal(t, exitOK, run("", "grant root read group:reserved --user root").code)
+	for group, want := range map[string]string{
+		"g":        `nothing was changed: the user may not read topic "closed"`,
+		"queue":    `nothing was changed: the user may not read topic "closed"`,
+		"reserved": `the user may not use group "reserved"`,
+	} {
+		before := run("", "group describe --user root "+group)
+		for _, flag := range []string{"", " --dry-run"} {
+			got := run("", "group reset --to earliest --user ann "+group+flag)
+			require.Equal(t, exitFailed, got.code, group+flag)
+			require.Empty(t, got.stdout)
+			require.Contains(t, got.stderr, want)
+		}
+		require.Equal(t, before, run("", "group describe --user root "+group))
+	}
+	require.Equal(t, ok("topic  partition  old  new\nopen   0          1    0\n"), run("", "group reset g open --to earliest --user ann"))
 	require.Equal(t, ok("a\n"), run("", "consume open closed -g g --user root"))
 
-	got = run("", "consume closed -g other --user ann")
+	got := run("", "consume closed -g other --user ann")
 	require.Equal(t, exitFailed, got.code)
 	require.Contains(t, got.stderr, "lacks the right read")
 	require.NotContains(t, got.stderr, "again")

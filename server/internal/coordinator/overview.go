@@ -296,7 +296,7 @@ type ResetOffset struct {
 }
 
 // Reset changes all offsets in one entry, or none. It needs the right read on the group and on the topics, and a leader. Unless it is
-// a dry run, the group must have no members and no locks. A share group needs one entry for each [share.MaxQueues] partitions.
+// a dry run, the group must have no members and no locks. A share group needs one entry for each [share.MaxMoves] partitions.
 func (c *Coordinator) Reset(caller *broker.Caller, r Reset) ([]ResetOffset, error) {
 	offsets, err := c.overview.reset(caller, r)
 	caller.Meter.TryTake(len(offsets) * shownMemory) // a lack of memory must not hide that the change was made

@@ -110,7 +110,7 @@ func (c *Coordinator) namedQueues(caller *broker.Caller, group string) (queues [
 }
 
 // MoveQueues makes a share group without members and locks continue at other offsets, and creates it if necessary. It needs the right
-// read on the group and on each topic, and sets Err for a partition that it refuses. Each entry moves up to [share.MaxQueues] queues.
+// read on the group and on each topic, and sets Err for a partition that it refuses. Each entry moves up to [share.MaxMoves] queues.
 func (c *Coordinator) MoveQueues(caller *broker.Caller, group string, offsets []Offset) error {
 	if err := cmp.Or(caller.CheckGroup(wire.RightRead, group), c.resolve(caller, wire.RightRead, offsets)); err != nil {
 		return err
@@ -127,7 +127,7 @@ func (c *Coordinator) MoveQueues(caller *broker.Caller, group string, offsets []
 		}
 	}
 	for more := true; more; more = len(positions) > 0 {
-		part := positions[:min(len(positions), share.MaxQueues)]
+		part := positions[:min(len(positions), share.MaxMoves(group))]
 		err := c.write(caller, wire.RightRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 			return m.Shares.Move(now, group, caller.Meter.Owner(), part)
 		})

@@ -21,6 +21,13 @@ func (m *Machine) Start(now time.Time, name, owner string, positions []Position)
 	return m.place(now, name, owner, positions, false)
 }
 
+// MaxMoves returns how many positions [Machine.Move] can take for a group, so that the change fits into an entry. That is more than
+// MaxQueues, because a moved queue has no pending offsets: at least 10,000, unless the group's name has more than 190 bytes.
+func MaxMoves(name string) int {
+	const recordsPerQueue, bytesBesidesName = 2, 64
+	return max(MaxQueues, MaxBatchBytes/(recordsPerQueue*(len(name)+bytesBesidesName)))
+}
+
 // Move is like Start, and also moves the queues that the group has. These forget their pending and dead offsets. The error is of kind
 // GroupNotEmpty if the group has members or locks.
 func (m *Machine) Move(now time.Time, name, owner string, positions []Position) (statelog.Change, error) {
