@@ -164,9 +164,11 @@ type consumer struct {
 	app     *app
 	client  *client.Client
 	options consumeOptions
-	cluster string // its id; after a restore, the offsets belong to other records
+	cluster string // the cluster's id; after a restore, the offsets belong to other records
 	printed uint64
 	read    atomic.Uint64 // records, with the unprinted ones
+
+	warnedOfTransaction bool
 }
 
 // dialConsumer connects to the cluster. The caller must close the consumer's client.

@@ -107,12 +107,23 @@ func (c *consumer) addTopic(ctx context.Context, src *source, name string) error
 	for i, u := range usage {
 		if c.options.partitions == nil || slices.Contains(c.options.partitions, i) {
 			src.ranges = append(src.ranges, offsetRange{topic.Partitions()[i], u.First, u.End, u.End + u.Withheld})
+			c.warnOfTransaction(topic.Partitions()[i], u)
 		}
 	}
 	if c.options.partitions == nil {
 		src.growing = append(src.growing, topic)
 	}
 	return nil
+}
+
+// warnOfTransaction explains why the output ends or pauses before the end of a partition. It names only the first such partition.
+func (c *consumer) warnOfTransaction(p *client.Partition, u client.Usage) {
+	holdsBack := u.Withheld > 0 && c.options.to > u.End
+	if !holdsBack || c.warnedOfTransaction {
+		return
+	}
+	c.warnedOfTransaction = true
+	c.app.warn(`an open transaction holds back the records of %s from offset %d on: see "zue-client transaction list"`, p, u.End)
 }
 
 // narrow applies --from and --to to a range.

@@ -140,7 +140,7 @@ func addTransactions(t *table, st *wire.TransactionsStatus) {
 	}
 	name := "" // the server omits the id if the user lacks the right to see it
 	if st.Oldest.ID != "" {
-		name = fmt.Sprintf(", %q,", printable(st.Oldest.ID))
+		name = fmt.Sprintf(", %q,", st.Oldest.ID)
 	}
 	t.add("open transactions: %d; the oldest%s began %s ago", st.Open, name, units.Duration(time.Duration(st.Oldest.AgeSeconds)*time.Second))
 }

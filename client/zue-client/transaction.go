@@ -31,10 +31,17 @@ transaction holds back the readers of committed records, until it ends or reache
 		Example: `  zue-client transaction list
   zue-client transaction abort billing-1`,
 	})
-	list := a.admin(&cobra.Command{
+	list := &cobra.Command{
 		Use: "list", Aliases: []string{"ls"}, Short: "List the open transactions that the user may describe, the oldest first",
 		Example: "  zue-client transaction list", Args: wantArgs(),
-	}, a.listTransactions)
+		RunE: a.onServer(func(cmd *cobra.Command, s server, _ []string) error {
+			if err := a.withKafka(cmd.Context(), s, a.listTransactions); err != nil {
+				return err
+			}
+			a.warnOfHiddenTransaction(cmd.Context(), s)
+			return nil
+		}),
+	}
 	var yes bool
 	abort := &cobra.Command{
 		Use:   "abort <id>",
@@ -63,8 +70,19 @@ type openTransaction struct {
 	Partitions    map[string][]int32 `json:"partitions"` // by topic
 }
 
-func (a *app) listTransactions(ctx context.Context, c *kadm.Client, _ []string) error {
-	all, err := openTransactions(ctx, c)
+// warnOfHiddenTransaction keeps a user without permissions from concluding that no transaction is open.
+func (a *app) warnOfHiddenTransaction(ctx context.Context, s server) {
+	sv, _, err := a.surveyAny(ctx, s)
+	if err != nil || sv.Leader == nil {
+		return // the list is valid without the warning
+	}
+	if oldest := sv.Leader.Transactions.Oldest; oldest != nil && oldest.ID == "" {
+		a.warn("the list omits at least one open transaction that the user may not describe: %s", hintRights)
+	}
+}
+
+func (a *app) listTransactions(ctx context.Context, c *kgo.Client) error {
+	all, err := openTransactions(ctx, kadm.NewClient(c))
 	if err != nil {
 		return fmt.Errorf("list transactions: %w", err)
 	}

@@ -3,6 +3,10 @@ package main
 import (
 	"context"
 	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -10,9 +14,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/zuetest"
 	"github.com/zue-log/zue/tests/harness"
 )
 
@@ -68,6 +75,13 @@ func TestTransactionCommands(t *testing.T) {
 	require.Equal(t, ok(""), s.run("consume", "orders"))
 }
 
+var transactionHint = regexp.MustCompile(`^zue-client: an open transaction holds back .*\n`)
+
+func withoutTransactionHint(r result) result {
+	r.stderr = transactionHint.ReplaceAllString(r.stderr, "")
+	return r
+}
+
 // requireReadable checks that all readers get these values from partition 0 of a topic, and then end.
 func (s transactionServer) requireReadable(topic string, values ...string) {
 	t := s.t
@@ -102,7 +116,11 @@ func (s transactionServer) requireReadable(topic string, values ...string) {
 			require.NoError(t, tail.Close())
 		}
 	}
-	require.Equal(t, ok(want), s.run("consume", topic, "--format", "%v"))
+	consumed := s.run("consume", topic, "--format", "%v")
+	if st.Transactions.Open > 0 {
+		consumed = withoutTransactionHint(consumed)
+	}
+	require.Equal(t, ok(want), consumed)
 	target := startTransactionServer(t)
 	copied := target.run("topic copy", topic, "--from", "127.0.0.1:"+s.port, "--as", "copy")
 	if st.Transactions.Open > 0 {
@@ -122,6 +140,12 @@ func TestCommandsBehindAnOpenTransaction(t *testing.T) {
 	require.Regexp(t, `\nopen transactions: 1; the oldest, "stuck", began \d+s ago\n`, s.run("status").stdout)
 	require.Contains(t, s.run("topic describe", "orders").stdout, "an open transaction holds back offsets 0 to 1 of partition 0\n")
 	require.Contains(t, s.run("topic describe", "orders", "--json").stdout, `"end_offset":0,"withheld":2,`)
+	const hint = "zue-client: an open transaction holds back the records of orders/0 from offset 0 on: see \"zue-client transaction list\"\n"
+	require.Equal(t, result{exitOK, "", hint}, s.run("consume", "orders"))
+	require.Equal(t, result{exitOK, "", hint}, s.run("consume", "orders", "--group", "g"))
+	require.Contains(t, s.run("get", "orders", "key").stderr, hint)
+	require.Equal(t, ok(""), s.run("consume", "orders", "--partition", "1"))
+	require.Equal(t, ok(""), s.run("consume", "orders", "--partition", "0", "--to", "0"))
 	require.Equal(t, exitOK, s.run("topic trim", "orders", "--partition", "0", "--before", "end", "--yes").code)
 	require.NoError(t, end(kgo.TryCommit))
 	require.Contains(t, s.run("topic describe", "orders", "--json").stdout, `"first_offset":2,"end_offset":2,"bytes"`)
@@ -153,11 +177,11 @@ func TestReadersSeeOnlyCommittedTransactions(t *testing.T) {
 			require.Contains(t, run("read", "101").stderr, "a transaction is still open")
 			require.Equal(t, ok("c\n"), run("read", "202"))
 			for _, offset := range []string{"101", "202"} {
-				require.Equal(t, ok(""), consume("--from", offset))
+				require.Equal(t, ok(""), withoutTransactionHint(consume("--from", offset)))
 			}
 
 			tailed := make(chan result, 2)
-			go func() { tailed <- consume("--follow", "--from", "202", "--count", "1") }()
+			go func() { tailed <- withoutTransactionHint(consume("--follow", "--from", "202", "--count", "1")) }()
 			go func() { tailed <- s.run("consume", "--all", "--follow", "--format", `%t/%p: %v\n`, "--count", "3") }()
 			time.Sleep(100 * time.Millisecond)
 			require.Empty(t, tailed)
@@ -203,15 +227,53 @@ func TestConsumeInOrderWithTransactions(t *testing.T) {
 	appendValues(t, s.port, "3")
 	end := s.begin("open", "orders", "4")
 	appendValues(t, s.port, "5")
-	require.Equal(t, ok("1\n2\n3\n5\n"), s.run("consume", "orders", "default"))
-	require.Equal(t, ok("2\n"), s.run("consume", "orders", "--last", "1"))
+	require.Equal(t, ok("1\n2\n3\n5\n"), withoutTransactionHint(s.run("consume", "orders", "default")))
+	require.Equal(t, ok("2\n"), withoutTransactionHint(s.run("consume", "orders", "--last", "1")))
 	following := follow(t, "127.0.0.1:"+s.port, "orders default")
 	following.await("1\n2\n3\n")
 	require.NoError(t, end(kgo.TryCommit))
 	following.await("1\n2\n3\n4\n5\n")
-	following.stop()
+	following.interrupt()
+	require.Equal(t, exitOK, <-following.code)
+	require.Regexp(t, transactionHint.String()+"$", following.stderr.String())
 
 	require.NoError(t, s.begin("aborted", "orders", "last")(kgo.TryAbort))
 	require.Equal(t, ok("2\n4\n"), s.run("consume", "orders", "--group", "g"))
 	require.Contains(t, s.run("group list", "--json").stdout, `"lag":0}`)
+}
+
+func TestStatusEscapesTransactionalIDOnce(t *testing.T) {
+	var out table
+	addTransactions(&out, &wire.TransactionsStatus{Open: 1, Oldest: &wire.OpenTransaction{ID: "a\x1b"}})
+	require.Contains(t, out.String(), `"a\x1b"`)
+}
+
+// startWithUsers starts a server with the administrator root and the user ann, who has no permissions. Both have the password userPassword.
+func startWithUsers(t *testing.T) (address string, run func(stdin, line string) result) {
+	address = zuetest.Start(t, zuetest.User("root", userPassword), zuetest.User("ann", userPassword)).Addrs()[0]
+	file := filepath.Join(t.TempDir(), "password")
+	require.NoError(t, os.WriteFile(file, []byte(userPassword), 0o600))
+	t.Setenv("ZUE_PASSWORD_FILE", file)
+	_, port, err := net.SplitHostPort(address)
+	require.NoError(t, err)
+	return address, runOn(t, port)
+}
+
+const userPassword = "a password"
+
+func TestListMentionsHiddenTransactions(t *testing.T) {
+	address, run := startWithUsers(t)
+	require.Equal(t, ok(""), run("", "transaction list --json --user ann"))
+	c, err := kgo.NewClient(kgo.SeedBrokers(address), kgo.TransactionalID("secret"), kgo.TransactionTimeout(time.Hour),
+		kgo.SASL(scram.Auth{User: "root", Pass: userPassword}.AsSha256Mechanism()))
+	require.NoError(t, err)
+	defer c.Close()
+	require.NoError(t, c.BeginTransaction())
+	require.NoError(t, c.ProduceSync(t.Context(), &kgo.Record{Topic: "default"}).FirstErr())
+
+	got := run("", "transaction list --user ann")
+	require.Equal(t, exitOK, got.code)
+	require.Contains(t, got.stderr, "the user may not describe")
+	require.NotContains(t, got.stdout+got.stderr, "secret")
+	require.Empty(t, run("", "transaction list --user root").stderr)
 }
