@@ -32,7 +32,7 @@ A new password comes from the terminal, or from the first line of standard input
 	sub := func(name, short string, prepare func(*cobra.Command, []string) (userAction, error)) *cobra.Command {
 		return a.withUsers(&cobra.Command{Use: name, Short: short, Example: "  zue-client user " + name + " shop --user root"}, prepare, "name")
 	}
-	add := sub("add", "Add a user", a.withNewPassword("added user", (*client.Client).AddUser))
+	add := sub("add", "Add a user", a.withNewPassword("added user", a.addUser))
 	add.Long, add.Example = cmd.Long, cmd.Example
 	remove := sub("delete", "Delete a user with its tokens, which ends its logins", func(_ *cobra.Command, args []string) (userAction, error) {
 		return func(ctx context.Context, c *client.Client) error {
@@ -75,6 +75,20 @@ func (a *app) withNewPassword(done string, set func(*client.Client, context.Cont
 			return a.userChanged(set(c, ctx, args[0], password), done, args[0])
 		}, err
 	}
+}
+
+// addUser adds a user, and warns if it has no permissions. The first user has some, and so has one that an earlier ACL names.
+func (a *app) addUser(c *client.Client, ctx context.Context, name, password string) error {
+	if err := c.AddUser(ctx, name, password); err != nil {
+		return err
+	}
+	users, _ := c.Users(ctx) // the user was added, even if this fails
+	for _, u := range users {
+		if u.Name == name && len(u.Grants) == 0 {
+			a.warn(`user %s has no permissions yet: add some with "zue-client grant"`, name)
+		}
+	}
+	return nil
 }
 
 // newPassword asks twice on a terminal. Otherwise it reads a line of standard input.

@@ -32,6 +32,7 @@ func TestSecurityGuide(t *testing.T) {
 	sh.run(0, steps[0]+steps[1]+usersCA)
 	log := sh.serve(strings.TrimSpace(steps[2])+" --tls-client-ca users-ca.pem", "listening")
 	require.Equal(t, `added user root
+zue-client: user shop has no permissions yet: add some with "zue-client grant"
 added user shop
 granted write on orders* to shop
 created topic orders
