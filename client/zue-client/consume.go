@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"math"
 	"sync/atomic"
 	"time"
@@ -164,7 +165,8 @@ type consumer struct {
 	app     *app
 	client  *client.Client
 	options consumeOptions
-	cluster string // the cluster's id; after a restore, the offsets belong to other records
+	output  io.Writer // for the records
+	cluster string    // the cluster's id; after a restore, the offsets belong to other records
 	printed uint64
 	read    atomic.Uint64 // records, with the unprinted ones
 
@@ -182,7 +184,7 @@ func (a *app) dialConsumer(ctx context.Context, s server, o consumeOptions) (*co
 		cl.Close()
 		return nil, err
 	}
-	c := &consumer{app: a, client: cl, options: o}
+	c := &consumer{app: a, client: cl, options: o, output: &interruptibleWriter{ctx: ctx, w: a.stdout}}
 	if st.Cluster != nil {
 		c.cluster = st.Cluster.ID
 	}
@@ -240,7 +242,7 @@ func (c *consumer) print(ctx context.Context, src *source, flushed func() error)
 	var failed error // of the output
 	write := func() {
 		if len(out) > 0 && failed == nil {
-			_, failed = c.app.stdout.Write(out)
+			_, failed = c.output.Write(out)
 		}
 		out = out[:0]
 	}
@@ -313,6 +315,6 @@ func (a *app) get(ctx context.Context, s server, topic string, o consumeOptions)
 	case found[0].Value == nil:
 		return fmt.Errorf("key %q was deleted: offset %d of %s/%d is a tombstone", o.key, found[0].Offset, topic, found[0].Partition)
 	}
-	_, err = a.stdout.Write(o.format(nil, &found[0]))
+	_, err = c.output.Write(o.format(nil, &found[0]))
 	return outputError(err)
 }

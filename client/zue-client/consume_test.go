@@ -283,3 +283,22 @@ func TestConsumeNoticesAnotherCluster(t *testing.T) {
 	require.Contains(t, stderr.String(), "was restored or replaced")
 	require.Zero(t, strings.Count(stdout.String(), "b"))
 }
+
+func TestInterruptEndsConsumeWithBlockedOutput(t *testing.T) {
+	t.Parallel()
+	port, _ := startServer(t)
+	appendValues(t, port, "unread")
+	ctx, interrupt := context.WithCancel(t.Context())
+	defer interrupt()
+	reader, stdout := io.Pipe()
+	defer reader.Close()
+	go func() {
+		_, _ = reader.Read(make([]byte, 1)) // the write has begun, and never ends
+		interrupt()
+	}()
+	var stderr strings.Builder
+	code := run(ctx, []string{"consume", "default", "--follow", "--group", "g", "--nodes", "127.0.0.1:" + port}, nil, stdout, &stderr)
+	require.Equal(t, exitFailed, code)
+	require.Contains(t, stderr.String(), "standard output was blocked")
+	require.Equal(t, ok("unread\n"), runOn(t, port)("", "consume default --group g"), "the record was not committed")
+}

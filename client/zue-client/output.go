@@ -111,6 +111,47 @@ func whileRead(ctx context.Context, w io.Writer) (_ context.Context, release fun
 	})
 }
 
+// outputGrace is how long a write may take after an interrupt. It lets a reader that is merely slow get whole records.
+const outputGrace = 3 * time.Second
+
+var errOutputBlocked = errors.New("interrupted while standard output was blocked: the last record may be incomplete")
+
+// interruptibleWriter gives up a blocked write once ctx has ended, so that one signal ends the program even if nobody reads its output.
+// The write cannot be canceled, so its goroutine lasts until the program exits.
+type interruptibleWriter struct {
+	ctx       context.Context
+	w         io.Writer
+	buffer    []byte // an abandoned write must not read the caller's memory
+	abandoned bool
+}
+
+// Write implements io.Writer.
+func (i *interruptibleWriter) Write(p []byte) (int, error) {
+	if i.abandoned {
+		return 0, errOutputBlocked
+	}
+	i.buffer = append(i.buffer[:0], p...)
+	var n int
+	done := make(chan error, 1)
+	go func() {
+		var err error
+		n, err = i.w.Write(i.buffer)
+		done <- err
+	}()
+	select {
+	case err := <-done:
+		return n, err
+	case <-i.ctx.Done():
+	}
+	select {
+	case err := <-done:
+		return n, err
+	case <-time.After(outputGrace):
+		i.abandoned = true
+		return 0, errOutputBlocked
+	}
+}
+
 // span returns text such as "line 3" or "lines 3 to 5".
 func span(unit string, from, to uint64) string {
 	if from == to {
