@@ -37,7 +37,20 @@ func (p *Producer) sign(b *outBatch) error {
 func (c *Client) newIdentity(ctx context.Context) (identity, error) {
 	r := newRequest(subject{op: OpProducerID}, wire.ProducerRequest{}, wire.TypeProducerResponse)
 	m, err := do(ctx, c.lead, r, wire.Parse[wire.ProducerResponse]) // it may retry: an unused id does no harm
+	if refusedWith(err, wire.CodeQuorumFailed, wire.CodeReplicationTimeout) {
+		err = newOpError(r.subject, c.LeaderAddress(), nil, unconfirmedID{cause(err)})
+	}
 	return identity{known: err == nil, id: m.ID, epoch: int16(m.Epoch)}, err
+}
+
+// unconfirmedID replaces the text of a failed request for a producer id. The server describes it like an append whose records may be in
+// the log, but the producer has sent none.
+type unconfirmedID struct{ error }
+
+func (e unconfirmedID) Unwrap() error { return e.error }
+
+func (unconfirmedID) Error() string {
+	return "got no producer id, because the leader cannot reach a majority of the nodes"
 }
 
 // sign sets the producer and the sequence number in the body of the next batch of a partition.

@@ -35,6 +35,9 @@ func hint(err error) string {
 		if known && op.Op == client.OpTrim && refusal.Code == wire.CodeInvalidOffset {
 			return "to remove all records, use --before end"
 		}
+		if codeHints[refusal.Code] == hintCheckLog && errors.Is(err, client.ErrNotApplied) { // only the request for a producer id has failed
+			return codeHints[wire.CodeInsufficientISR]
+		}
 		return codeHints[refusal.Code]
 	}
 	switch {

@@ -310,6 +310,21 @@ func TestRefusalWhileWaitingForInput(t *testing.T) {
 	requireFailure(t, s, "append to HOST: not appended: log_full\nstored: no line\nnot stored: line 1 and later\n", produceLines(t, s, openInput(t, "one\n")))
 }
 
+// Without a majority, the request for a producer id fails like an append. But no record was sent.
+func TestProduceWithoutProducerID(t *testing.T) {
+	t.Parallel()
+	s := wiretest.Start(t, wiretest.Options{Script: func(_ int, f wire.Frame) *wiretest.Action {
+		if f.Type == wire.TypeProducerRequest {
+			return wiretest.Refuse(wire.CodeQuorumFailed, "the records may be in the log")
+		}
+		return nil
+	}})
+	got := runOn(t, s.Port())("one\n", "produce default --timeout 1s")
+	require.Equal(t, exitFailed, got.code)
+	require.NotContains(t, got.stderr, "may be in the log")
+	require.NotContains(t, got.stderr, "check the end of the log")
+}
+
 func TestLineReader(t *testing.T) {
 	t.Parallel()
 	long := strings.Repeat("x", 70_000) // longer than the reader's buffer
