@@ -188,6 +188,7 @@ func do[T any](ctx context.Context, l *link, r *request, parse func([]byte) (T, 
 	var none T
 	var p backoff
 	var before error // the cause of the last attempt's failure
+	redirects := 0
 	for {
 		cn, err := l.get(ctx)
 		if err != nil {
@@ -226,6 +227,12 @@ func do[T any](ctx context.Context, l *link, r *request, parse func([]byte) (T, 
 		}
 		if soon := l.leave(cn, err); stop == nil {
 			stop = p.wait(ctx, l.client, soon)
+		}
+		if namedLeader(err) != "" {
+			redirects++
+			if redirects%maxRedirects == 0 {
+				l.forgetLeader()
+			}
 		}
 		before = cause(err)
 		if stop != nil {

@@ -305,6 +305,17 @@ func (l *link) leave(c *conn, err error) (soon bool) {
 	return true
 }
 
+// maxRedirects is the number of redirects after which a request tries the next address instead of the named leader. Followers with
+// outdated knowledge can name each other.
+const maxRedirects = 4
+
+// forgetLeader makes the next connection ignore the leader that a server has named.
+func (l *link) forgetLeader() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.leader = ""
+}
+
 // drop closes the connection and waits for its end. The link can be used again.
 func (l *link) drop() {
 	l.mu.Lock()

@@ -124,3 +124,15 @@ func TestUnusedSpareConnectionIsClosed(t *testing.T) {
 		require.Zero(t, time.Since(began), "Close must not wait until the spare connection expires")
 	})
 }
+
+func TestAppendEscapesFollowersThatNameEachOther(t *testing.T) {
+	for _, addresses := range [][]string{{"near:1", "near:2", "far:1"}, {"near:1", "far:1", "near:2"}, {"near:1", "far:1"}} {
+		for _, connectTime := range []time.Duration{0, time.Second} {
+			inBubble(t, func(t *testing.T, m *server.Member) {
+				cluster := distantCluster{connectTime: connectTime, followers: map[string]string{"near:1": "near:2", "near:2": "near:1"}}
+				_, err := cluster.dial(t, m, addresses...).Append(within(t, 5*time.Second), nil, nil)
+				require.NoError(t, err, "%v, %v", addresses, connectTime)
+			})
+		}
+	}
+}
