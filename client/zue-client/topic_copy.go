@@ -113,6 +113,9 @@ func (a *app) copyRecords(ctx context.Context, sourceServer, targetServer server
 		return 0, err
 	}
 	own, later := copiedSettings(settings)
+	if err := a.dropTieringWithoutBucket(limited, target, own); err != nil {
+		return 0, err
+	}
 	if err := target.CreateTopicsWith(limited, len(usage), own, as); err != nil {
 		return 0, err
 	}

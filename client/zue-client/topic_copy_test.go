@@ -10,7 +10,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/zue-log/zue/client"
+	zueserver "github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/storage/bucket"
+	"github.com/zue-log/zue/tests/harness/tiered"
 )
 
 func TestCopyTopic(t *testing.T) {
@@ -139,4 +142,18 @@ func TestCopyAfterForeignRecord(t *testing.T) {
 	require.NoError(t, err)
 	require.Zero(t, c.translated)
 	require.Contains(t, stderr.String(), "at offset 0: group billing continues there")
+}
+
+func TestCopyTieredTopicToServerWithoutBucket(t *testing.T) {
+	t.Parallel()
+	var o zueserver.MemberOptions
+	o.Backup.Bucket = bucket.Dir{Path: t.TempDir()}
+	source := tiered.Start(t, o, 1).Addr().String()
+	port, _ := startServer(t)
+	got := runOn(t, port)("", "topic copy default --as copy --from "+source)
+	require.Equal(t, "created topic copy with 1 record\n", got.stdout, got.stderr)
+	require.Contains(t, got.stderr, "the copy is not tiered")
+
+	got = runCommand(t.Context(), nil, "topic", "copy", "default", "--as", "copy", "--from", source, "--nodes", source)
+	require.Equal(t, ok("created topic copy with 1 record\n"), got)
 }

@@ -70,3 +70,19 @@ func keepsLess(old wire.Setting, value string) bool {
 	}
 	return false
 }
+
+// dropTieringWithoutBucket turns tiering off in the settings for a copy, if the target would refuse it.
+func (a *app) dropTieringWithoutBucket(ctx context.Context, target *client.Client, settings client.Settings) error {
+	if settings["remote.storage.enable"] != "true" {
+		return nil
+	}
+	st, err := target.Status(ctx)
+	if err != nil {
+		return err
+	}
+	if st.Bucket == nil {
+		delete(settings, "remote.storage.enable")
+		a.warn("the copy is not tiered, because its server has no bucket: all its records stay on the disks")
+	}
+	return nil
+}
