@@ -219,7 +219,7 @@ func (a *app) importFinishCommand() *cobra.Command {
 		Short: "Copy the rest and the groups, compare both sides, and allow appends",
 		Long: `finish is for when the producers have stopped. It copies the remaining records, and compares both sides record by record.
 It then copies the offsets of groups and the ACLs, and lets clients append. It refuses while the source grows, has an open
-transaction, or has a group with members that has not reached the end.
+transaction, or has a group with members that has not reached the end. It also refuses if unread records would expire.
 
 Without --topics and --exclude, it finishes the topics that are being imported. If "import run" had neither flag, it also
 copies the topics that are new.`,
@@ -228,6 +228,7 @@ copies the topics that are new.`,
 	cmd.Flags().Var(durationFlag(&o.Quiet), "quiet-for", "how long the source must not have grown")
 	cmd.Flags().BoolVar(&o.SkipComparison, "skip-comparison", false, "compare only the last record of each partition")
 	cmd.Flags().BoolVar(&o.AllowMembers, "allow-members", false, "also copy groups that still consume from the source; they can get records twice")
+	cmd.Flags().BoolVar(&o.AllowExpired, "allow-expired", false, "finish even if groups have not read records beyond the retention, which Zue then removes")
 	cmd.Flags().StringArrayVar(&o.SkipGroups, "skip-group", nil, "do not copy the offsets of this `group`; can be repeated")
 	f.addRate(cmd)
 	return a.withImporter(cmd, &f, func(ctx context.Context, im *importer.Importer) error {

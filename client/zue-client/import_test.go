@@ -1,6 +1,7 @@
 package main
 
 import (
+	"net"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -8,6 +9,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/zue-log/zue/internal/program"
+	zueserver "github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/storage/bucket"
+	"github.com/zue-log/zue/tests/harness/tiered"
 )
 
 // The source is another Zue, so this test needs no Java. tests/kafka imports from Kafka.
@@ -53,4 +57,44 @@ func TestImportCommands(t *testing.T) {
 	require.Contains(t, command(0, "import", "finish", "--from", from, "--quiet-for", "1ms", "--json"),
 		`{"topics":["orders"],"groups":["billing"],"acls":0,"other_topics":["default","other"],"records":0,"bytes":0,"lag":0,"refused_topics":0,"compared":2}`)
 	require.Equal(t, "4\n", runCommand(ctx, nil, "append", "127.0.0.1", port, "key", "value", "--topic", "orders").stdout)
+}
+
+func TestFinishRefusesToExpireUnreadRecords(t *testing.T) {
+	t.Parallel()
+	sourcePort, _ := startServer(t)
+	port, _ := startServer(t)
+	source, target := runOn(t, sourcePort), runOn(t, port)
+	require.Equal(t, exitOK, source("", "topic create old retention.ms=1h").code)
+	require.Equal(t, exitOK, source(`{"value":"v","timestamp":1000}`, "produce old --json").code)
+	require.Equal(t, exitOK, source("", "group reset behind old --to earliest --create").code)
+	finish := "import finish --topics old --quiet-for 1ms --timeout 1m --from 127.0.0.1:" + sourcePort
+
+	got := target("", finish)
+	require.Equal(t, exitFailed, got.code)
+	require.Contains(t, got.stderr, "--allow-expired")
+	require.Equal(t, exitFailed, target("v", "produce old").code, "the topic is still being imported")
+	got = target("", finish+" --allow-expired")
+	require.Equal(t, exitOK, got.code, got.stderr)
+	require.Contains(t, got.stderr, `group "behind" has not read`)
+}
+
+func TestImportLowersLocalRetention(t *testing.T) {
+	t.Parallel()
+	var o zueserver.MemberOptions
+	o.Backup.Bucket = bucket.Dir{Path: t.TempDir()}
+	_, port, err := net.SplitHostPort(tiered.Start(t, o, 1).Addr().String())
+	require.NoError(t, err)
+	sourcePort, _ := startServer(t)
+	source, target := runOn(t, sourcePort), runOn(t, port)
+	importRun := "import run --topics orders --timeout 1m --from 127.0.0.1:" + sourcePort
+	require.Equal(t, exitOK, source("", "topic create orders").code)
+	require.Equal(t, exitOK, target("", importRun).code)
+	require.Equal(t, exitOK, target("", "topic alter orders remote.storage.enable=true local.retention.bytes=900 local.retention.ms=1h").code)
+	require.Equal(t, exitOK, source("", "topic alter orders retention.bytes=500 retention.ms=2h").code)
+
+	got := target("", importRun)
+	require.Equal(t, exitOK, got.code, got.stderr)
+	described := target("", "topic describe orders").stdout
+	require.Regexp(t, `local.retention.bytes +500\b`, described)
+	require.Regexp(t, `local.retention.ms +(3600000|1h)`, described)
 }

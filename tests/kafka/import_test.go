@@ -440,8 +440,8 @@ func (m *move) expireOldRecords() {
 		offsets.AddOffset("old", 0, at, -1)
 		m.source.eventually("a commit", func(ctx context.Context) error { return m.source.admin.CommitAllOffsets(ctx, group, offsets) })
 	}
-	require.Contains(m.t, m.succeeds("plan", "--topics", "old"), `topic old: the groups ["behind"] have not read records beyond its retention`)
-	m.succeeds("finish", "--topics", "old", "--quiet-for", "1ms")
+	require.Contains(m.t, m.succeeds("plan", "--topics", "old"), `topic old: group "behind" has not read records beyond the retention`)
+	require.NotContains(m.t, m.succeeds("finish", "--topics", "old", "--quiet-for", "1ms", "--allow-expired"), `group "current"`)
 	produce(m.zue, 3*time.Hour)
 	harness.Eventually(m.t, "the expiry", func() error {
 		if bounds := m.zue.bounds("old")[0]; bounds != [2]int64{2, 4} {

@@ -22,6 +22,8 @@ type FinishOptions struct {
 	SkipComparison bool
 	// AllowMembers copies the offsets of groups that still consume from the source. They can get records twice.
 	AllowMembers bool
+	// AllowExpired finishes although groups have not read records that are beyond their retention. Zue then removes these records.
+	AllowExpired bool
 	// SkipGroups has groups whose offsets are not copied.
 	SkipGroups []string
 }
@@ -145,6 +147,9 @@ func (im *Importer) finalState(ctx context.Context, first *survey, o FinishOptio
 			return nil, nil, errChangedCopy(t)
 		}
 	}
+	if err := im.checkExpiring(ctx, s, groups, o); err != nil {
+		return nil, nil, err
+	}
 	if o.AllowMembers {
 		return s, groups, nil
 	}
@@ -204,13 +209,6 @@ func (im *Importer) handOver(ctx context.Context, s *survey, groups []group) (*F
 		return nil, err
 	}
 	done := &Finished{Topics: namesOf(s.topics), Others: s.others}
-	expiring, err := im.expiring(ctx, s, groups)
-	if err != nil {
-		return nil, err
-	}
-	for _, line := range expiring {
-		im.warn(line)
-	}
 	for _, g := range groups {
 		if err := im.commit(ctx, &g, done.Topics); err != nil {
 			return nil, err

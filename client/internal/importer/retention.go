@@ -3,6 +3,7 @@ package importer
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -13,7 +14,23 @@ import (
 
 // Kafka removes whole segments, so it keeps records beyond their retention. Zue removes these when the import is finished.
 
-// expiring returns a line for each topic in which groups have not read such records.
+// checkExpiring warns of groups that have not read such records. Unless o allows that loss, it also returns an error, because after the
+// finish it is too late to keep the records.
+func (im *Importer) checkExpiring(ctx context.Context, s *survey, groups []group, o FinishOptions) error {
+	lines, err := im.expiring(ctx, s, groups)
+	if err != nil {
+		return err
+	}
+	for _, line := range lines {
+		im.warn(line)
+	}
+	if len(lines) > 0 && !o.AllowExpired {
+		return errors.New("unread records would expire: raise the retention in the source, let the groups catch up, or add --allow-expired")
+	}
+	return nil
+}
+
+// expiring returns a line for each group and topic in which the group has not read such records.
 func (im *Importer) expiring(ctx context.Context, s *survey, groups []group) (lines []string, err error) {
 	consumed := slices.DeleteFunc(slices.Clone(s.topics), func(t *topic) bool {
 		return !slices.ContainsFunc(groups, func(g group) bool { return g.offsets[t.name] != nil })
@@ -31,18 +48,14 @@ func (im *Importer) expiring(ctx context.Context, s *survey, groups []group) (li
 		if err != nil {
 			return nil, fmt.Errorf("find the expired records of the source's topic %s: %w", t.name, err)
 		}
-		var behind []string
 		for _, g := range groups {
 			loses := func(p *sourcePartition) bool {
 				o, committed := g.offsets.Lookup(t.name, p.index)
 				return committed && max(o.At, p.start) < starts[p.index]
 			}
 			if slices.ContainsFunc(t.partitions, loses) {
-				behind = append(behind, g.name)
+				lines = append(lines, fmt.Sprintf("topic %s: group %q has not read records beyond the retention, which Zue removes after the finish", t.name, g.name))
 			}
-		}
-		if len(behind) > 0 {
-			lines = append(lines, fmt.Sprintf("topic %s: the groups %q have not read records beyond its retention, which Zue removes after the finish", t.name, behind))
 		}
 	}
 	return lines, nil

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -199,7 +200,7 @@ func (im *Importer) adjustTopic(ctx context.Context, t *topic, settings client.S
 	return nil
 }
 
-// changesFor returns the changes after which the copy has these settings, and no others. It leaves tiering alone.
+// changesFor returns the changes after which the copy has these settings, and no others. It leaves tiering alone as far as it can.
 func (t *topic) changesFor(settings client.Settings) client.Settings {
 	changes := maps.Clone(settings)
 	for _, s := range t.zue.Settings {
@@ -211,5 +212,21 @@ func (t *topic) changesFor(settings client.Settings) client.Settings {
 		}
 	}
 	maps.DeleteFunc(changes, func(name, _ string) bool { return ofTiering(name) })
+	for _, s := range t.zue.Settings {
+		total, isLocal := strings.CutPrefix(s.Name, "local.")
+		if isLocal && exceedsRetention(s.Value, changes[total]) { // Zue would refuse the new retention
+			changes[s.Name] = changes[total]
+		}
+	}
 	return changes
+}
+
+// exceedsRetention reports whether a local retention keeps more than a total one. -1 means no limit, and an empty total is not a change.
+func exceedsRetention(local, total string) bool {
+	limit, err := strconv.ParseInt(total, 10, 64)
+	if err != nil || limit < 0 {
+		return false
+	}
+	kept, _ := strconv.ParseInt(local, 10, 64) // Zue has accepted it
+	return kept == -1 || kept > limit
 }
