@@ -84,6 +84,8 @@ func TestLoginByCertificate(t *testing.T) {
 		requireCode(t, wire.CodeUnauthenticated, err)
 		require.Equal(t, http.StatusUnauthorized, get(config))
 	}
+	_, err = whoami(client.Options{TLS: c.certified(c.usersCA, named("stranger"))})
+	require.ErrorContains(t, err, `the certificate of "CN=stranger" belongs to no user`)
 	_, err = whoami(client.Options{TLS: c.certified(c.ca, named("root"))})
 	require.Error(t, err, "the authority of the nodes vouches for no users")
 

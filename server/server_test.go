@@ -414,3 +414,14 @@ func TestFrameTimeout(t *testing.T) {
 		expect(t, idle, "0a000000 04 ffffffff 01000000 76")
 	})
 }
+
+// A first request of Kafka's protocol with 16 MiB or more is not recognized as one, and its client cannot read the refusal.
+func TestOversizedFirstRequestIsLogged(t *testing.T) {
+	t.Parallel()
+	var out harness.Output
+	n := startCluster(t, 1, func(o *MemberOptions) { o.Server.Logger = slog.New(slog.NewTextHandler(&out, nil)) }).nodes[0]
+	c := dial(t, n.addr)
+	send(t, c, "01100020 0000 0009")
+	expectError(t, c, wire.CodeInvalidMessage)
+	require.Contains(t, out.String(), "invalid or too large")
+}

@@ -29,6 +29,8 @@ type Identity struct {
 	Certified  bool             // the client has shown the user's certificate, and has no Credential
 	Token      wire.TokenHash   // unless it is zero, the client has shown this token, and has no Credential
 	Unchecked  bool             // the client has no login, but showed a certificate before the node had seen users
+	// CertificateErr says why the certificate of a client without a login was not accepted.
+	CertificateErr error `json:"-"`
 }
 
 // IsUser reports whether id is that of a user, and not of a key or of a client without a login.
@@ -42,6 +44,9 @@ func (id *Identity) hasToken() bool { return id.Token != wire.TokenHash{} }
 func (id *Identity) noLogin() error {
 	if id.Unchecked {
 		return ErrReconnect
+	}
+	if id.CertificateErr != nil {
+		return id.CertificateErr
 	}
 	return ErrNoLogin
 }

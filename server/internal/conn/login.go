@@ -89,6 +89,9 @@ func (c *Conn) LoginCertificate() error {
 	id, err := c.server.Users.Certify(c.server.Limits.Stopping, certificate)
 	if err != nil {
 		c.Warn("no login by certificate", "err", err)
+		if errors.Is(err, fault.Unauthenticated) {
+			c.Identity.CertificateErr = err
+		}
 		return err
 	}
 	return c.logIn(id)

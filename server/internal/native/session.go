@@ -197,6 +197,9 @@ func (s *session) answer(r *request, f wire.Frame) error {
 func (s *session) end(err error) {
 	_ = s.awaitAnswers() // after an error, nothing more is written
 	invalidFrame := errors.As(err, new(*wire.FrameError))
+	if invalidFrame { // the client may speak another protocol, and not understand the response
+		s.Warn("closing a connection whose request is invalid or too large", "err", err)
+	}
 	if invalidFrame && s.Guest() {
 		err = auth.ErrNoLogin // the frame may be too large only for a guest
 	}
