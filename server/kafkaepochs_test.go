@@ -3,9 +3,11 @@ package server
 import (
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -121,4 +123,15 @@ func TestKafkaTopicIDOnNewNode(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+func TestLookupOfEpochReportsDamage(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1).leader()
+	n.dial().append(strings.Repeat("a", 1000))
+	damage(t, n.dir)
+	listed, err := kadm.NewClient(kafkaClient(t, n.addr)).ListStartOffsets(t.Context(), "default")
+	require.NoError(t, err)
+	require.NoError(t, listed.Error())
+	require.Equal(t, 1, n.Status().Cluster.Damaged)
 }

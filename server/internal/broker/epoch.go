@@ -84,6 +84,9 @@ func (c *Caller) EpochAt(p PartitionRef, offset uint64) int32 {
 		return NoEpoch
 	}
 	term, found, err := c.uncommitted().TermAt(p.number, offset, bounds.End)
+	if damage := storage.DamageIn(err); damage != nil {
+		c.broker.foundDamage(damage) // without waiting for the repair, because the client does not need the epoch
+	}
 	if err == nil && !found {
 		return c.Epoch()
 	}
