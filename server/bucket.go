@@ -12,6 +12,7 @@ import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/repository"
 	"github.com/zue-log/zue/storage/vfs"
@@ -172,7 +173,7 @@ func (in *instance) describeBucket(st *wire.Status) {
 		Location: o.Bucket.String(), IntervalSeconds: o.Interval.Seconds(), KeepSeconds: o.Keep.Seconds(), SentBytes: up.Sent, Failures: up.Failures,
 		Uploading: up.Leading, LagSeconds: up.Lag.Seconds(), EndOffset: up.Confirmed.Offset, NeedsBase: up.NeedsBase, HoldsCleaning: up.HoldsCleaning,
 		Refused: up.Refused, StoredBytes: up.Stored, Problem: textOf(up.Err), Damage: textOf(up.Damage),
-		ScrubbedBytes: up.Scrubbed, Differs: up.BucketsDiffer(),
+		ScrubbedBytes: up.Scrubbed, Differs: up.BucketsDiffer(), LogDamaged: storage.DamageIn(up.Err) != nil,
 	}
 	down := in.node.Downloads()
 	st.Bucket.Tier = wire.TierStatus{

@@ -1,8 +1,13 @@
 package server
 
 import (
+	"context"
+	"errors"
 	"fmt"
+	"io"
 	"path/filepath"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -10,6 +15,10 @@ import (
 
 	"github.com/zue-log/zue/internal/authority"
 	"github.com/zue-log/zue/internal/health"
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/storage/bucket"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 func TestDoctorReportsExpiringCertificates(t *testing.T) {
@@ -48,4 +57,44 @@ func TestDoctorReportsExpiringCertificates(t *testing.T) {
 		require.Contains(t, problems, filepath.Join(dir, short))
 		require.Equal(t, soon.Unix(), st.Security.FirstExpiry)
 	}
+}
+
+func TestDoctorDoesNotAskToStartAnOverloadedNode(t *testing.T) {
+	n := health.Node{ID: 2, Err: &wire.Error{Code: wire.CodeOverloaded, Message: "this server has its maximum of 10 connections"}}
+	require.Contains(t, n.NoAnswer(), "maximum of 10 connections")
+	require.NotContains(t, n.NoAnswer(), "start it")
+}
+
+// failingBucket refuses uploads while down is set.
+type failingBucket struct {
+	bucket.Dir
+	down atomic.Bool
+}
+
+// Put implements [bucket.Bucket].
+func (b *failingBucket) Put(ctx context.Context, key string, size int64, write func(io.Writer) error) error {
+	if b.down.Load() {
+		return io.ErrClosedPipe
+	}
+	return b.Dir.Put(ctx, key, size, write)
+}
+
+func TestDoctorDoesNotBlameBucketForDamagedLog(t *testing.T) {
+	t.Parallel()
+	b := &failingBucket{Dir: bucket.Dir{Path: t.TempDir()}}
+	n := startCluster(t, 1, func(o *MemberOptions) { o.Backup = replication.Backup{Bucket: b, Interval: 100 * time.Millisecond} }).leader()
+	b.down.Store(true)
+	n.dial().append(strings.Repeat("a", 1000))
+	damage(t, n.dir)
+	b.down.Store(false)
+	var warnings string
+	harness.Eventually(t, "a warning about the upload", func() error {
+		warnings = fmt.Sprint(health.BucketWarnings(n.Status().Bucket))
+		if !strings.Contains(warnings, "checksum") {
+			return errors.New(warnings)
+		}
+		return nil
+	})
+	require.Contains(t, warnings, "the leader's own log is damaged")
+	require.NotContains(t, warnings, "check the bucket")
 }

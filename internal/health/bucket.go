@@ -18,6 +18,8 @@ func (c *Cluster) Bucket() (found []Problem) {
 	add := func(format string, args ...any) { found = append(found, Problem{false, fmt.Sprintf(format, args...)}) }
 	switch {
 	case uploadWarning(b) != "":
+	case b.LogDamaged:
+		add("%s", damagedLog(b))
 	case b.Problem != "":
 		add("a request to the bucket %s has failed (%s): if this lasts, check the bucket, and the rights to write, list and delete", b.Location, b.Problem)
 	case isLate(b) && b.NewestBase == 0:
@@ -51,12 +53,20 @@ func uploadWarning(b *wire.BucketStatus) string {
 	case b == nil:
 	case b.Refused:
 		return fmt.Sprintf("the leader uploads nothing to the bucket %s: %s", b.Location, b.Problem)
+	case isLate(b) && b.LogDamaged:
+		return damagedLog(b)
 	case isLate(b) && b.Problem != "":
 		return fmt.Sprintf("the upload to the bucket %s lags by %s (%s): check the bucket, the credentials and the network", b.Location, lag(b), b.Problem)
 	case isLate(b) && !b.NeedsBase:
 		return fmt.Sprintf("the upload to the bucket %s lags by %s: if this lasts, check the speed of the bucket and the network, or raise --bucket-interval", b.Location, lag(b))
 	}
 	return ""
+}
+
+// damagedLog describes an upload that fails although the bucket works.
+func damagedLog(b *wire.BucketStatus) string {
+	return fmt.Sprintf("the upload to the bucket %s fails because the leader's own log is damaged (%s): "+
+		`a cluster repairs that by itself, and a single server needs "zue-server salvage" or a restore`, b.Location, b.Problem)
 }
 
 // upload returns the status of the leader's upload, or nil.

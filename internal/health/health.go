@@ -34,6 +34,9 @@ const AddressAdvice = "start the nodes with an --advertise that it can reach, or
 
 // NoAnswer describes the problem of a node without a status.
 func (n *Node) NoAnswer() string {
+	if refusal, ok := errors.AsType[*wire.Error](n.Err); ok && refusal.Code == wire.CodeOverloaded {
+		return fmt.Sprintf("node %d is running, but refuses the request (%s): if this lasts, look at its log and its metrics", n.ID, refusal.Message)
+	}
 	cause := n.Err.Error()
 	if errno := syscall.Errno(0); errors.As(n.Err, &errno) {
 		cause = errno.Error() // without the address, which the error repeats

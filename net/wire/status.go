@@ -137,6 +137,8 @@ type BucketStatus struct {
 	// Problem is the error of the last attempt. Damage describes a missing or damaged object.
 	Problem string `json:"problem,omitempty"`
 	Damage  string `json:"damage,omitempty"`
+	// LogDamaged says that Problem is damage in this node's log, and not a failure of the bucket.
+	LogDamaged bool `json:"log_damaged,omitempty"`
 	// Refused says that the leader uploads nothing, because this is the wrong bucket, or it has another cluster, history or version. Problem says which.
 	Refused bool `json:"refused,omitempty"`
 	// OldestBase and NewestBase are Unix times in milliseconds; 0: none is known. StoredBytes is the size of all objects.
