@@ -3,7 +3,6 @@ package server
 import (
 	"os"
 	"path/filepath"
-	"strings"
 
 	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/storage"
@@ -15,17 +14,11 @@ func oldDirectories(dir string) []string {
 	if err != nil {
 		return nil
 	}
-	removed := withPrefix(filepath.Dir(dir), filepath.Base(dir)+".removed-") // by "zue-deploy remove"
-	return append(withPrefix(filepath.Join(dir, rebuild.OldDir), ""), removed...)
-}
-
-// withPrefix returns the paths of the files in dir whose names have a prefix.
-func withPrefix(dir, prefix string) (paths []string) {
-	entries, _ := os.ReadDir(dir) // it may not exist, and a server may lack the right to list it
+	old := filepath.Join(dir, rebuild.OldDir)
+	entries, _ := os.ReadDir(old) // it may not exist
+	var paths []string
 	for _, e := range entries {
-		if strings.HasPrefix(e.Name(), prefix) {
-			paths = append(paths, filepath.Join(dir, e.Name()))
-		}
+		paths = append(paths, filepath.Join(old, e.Name()))
 	}
 	return paths
 }

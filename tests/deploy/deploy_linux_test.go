@@ -301,7 +301,7 @@ func testAddRemove(t *testing.T, o *operator) {
 	require.Contains(t, o.run(t, "status"), "runs the programs of a Debian package")
 	require.Contains(t, o.fails(t, "upgrade"), "upgrade the package on all machines")
 	o.run(t, "restart", "2", "4")
-	require.Contains(t, o.run(t, "remove", "4"), "keeps its log in /var/lib/zue/data.removed-")
+	require.Contains(t, o.run(t, "remove", "4"), "keeps its log in /var/lib/zue/data/old/removed-")
 	o.run(t, "remove", "4") // a repetition is no error
 	o.edit(t, "node 4 ", "#node 4 ")
 }

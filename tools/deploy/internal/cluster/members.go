@@ -95,8 +95,22 @@ func (c *Cluster) installNew(ctx context.Context, n *node) (err error) {
 	return c.update(ctx, n, true, nil, b)
 }
 
+// retireScript moves the files of the data directory $1 to its subdirectory old/$2, and prints that path unless there were none. The data
+// directory may be a mount point, so it cannot be renamed. The script ignores the signals of a lost connection, so that it moves all files.
+const retireScript = `trap '' HUP PIPE
+set -e
+[ -d "$1" ] || exit 0
+cd "$1"
+files() { find . -mindepth 1 -maxdepth 1 ! -name old ! -name lost+found ! -name '.*' "$@"; }
+[ -n "$(files -print -quit)" ] || exit 0
+mkdir -p "old/$2"
+chown -h --reference=. old
+files -exec mv -t "old/$2" {} +
+sync . old "old/$2"
+printf %s "$1/old/$2"`
+
 // Remove removes a node from the cluster, and stops its server. The machine need not be reachable. Its log stays there,
-// in a directory with another name, so that the node can be added again.
+// in a subdirectory of the data directory, so that the node can be added again.
 func (c *Cluster) Remove(ctx context.Context, id core.NodeID) error {
 	if err := c.lock(ctx); err != nil {
 		return err
@@ -116,14 +130,12 @@ func (c *Cluster) Remove(ctx context.Context, id core.NodeID) error {
 	if err := c.disable(ctx, n); err != nil {
 		return err
 	}
-	data := path.Join(n.Dir, "data")
-	if ok, err := n.machine.Exists(data); err != nil {
+	name := "removed-" + time.Now().UTC().Format("20060102T150405Z")
+	old, err := n.machine.Run(ctx, "sh", "-c", retireScript, "sh", path.Join(n.Dir, "data"), name)
+	if err != nil {
 		return err
-	} else if ok {
-		old := data + ".removed-" + time.Now().UTC().Format("20060102T150405Z")
-		if err := n.machine.Rename(data, old); err != nil {
-			return err
-		}
+	}
+	if old != "" {
 		c.event(n, "renamed", "keeps its log in %s; delete it when you no longer need it", old)
 	}
 	for _, file := range []string{settingsPath, confPath, secretPath, certPath, caPath} {
