@@ -50,7 +50,7 @@ const settingsHelp = `  retention.ms           remove records that are older tha
   segment.bytes          moved records first wait until they fill an object of at most this size, or for segment.ms
 
 Durations are milliseconds, or have a unit, as in 7d or 1h30m. Sizes are bytes, or have a unit, as in 10GiB.
-A max.compaction.lag.ms or segment.ms below the server's --min-deadline counts as that.
+If max.compaction.lag.ms or segment.ms is below the server's --min-deadline, the server uses that minimum instead.
 Topics also have the other settings of Kafka, such as message.timestamp.type: see docs/reference/settings-topics.md.
 `
 

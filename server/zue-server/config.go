@@ -144,7 +144,7 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.DurationVar(&c.member.Deadlines.MaxCompactionLag, "max-compaction-lag", server.DefaultDeadline,
 		"default of max.compaction.lag.ms: overwritten records leave the files within this time")
 	f.DurationVar(&c.member.Deadlines.Min, "min-deadline", server.DefaultMinDeadline,
-		"minimum for the segment.ms and max.compaction.lag.ms of topics; never above the defaults for these settings")
+		"treat a topic's segment.ms and max.compaction.lag.ms as at least this long; a shorter --segment-age or --max-compaction-lag lowers this minimum")
 	f.Var((*size)(&c.member.RetentionBytes), "retention-size", "default of retention.bytes: remove the oldest records of a partition as long as this much remains (default never)")
 	f.DurationVar(&c.member.RetentionAge, "retention-age", 0, "default of retention.ms: remove records that are older than this (default never)")
 	f.DurationVar(&c.member.CleanInterval, "clean-interval", 0, "look for records to remove this often (default 10s, or a sixth of a shorter deadline)")
