@@ -317,7 +317,7 @@ func TestManyTopics(t *testing.T) {
 	var refused TopicErrors
 	require.ErrorAs(t, err, &refused)
 	require.Len(t, refused, len(names))
-	require.True(t, strings.HasSuffix(err.Error(), "; and 19998 more topics"), err)
+	require.True(t, strings.HasSuffix(err.Error(), "; and 19998 more"), err)
 	require.NoError(t, c.DeleteTopics(t.Context(), names...))
 
 	ended, cancel := context.WithCancel(t.Context())

@@ -228,7 +228,7 @@ func (e TopicErrors) Error() string {
 		texts = append(texts, err.Error())
 	}
 	if more := len(e) - maxShownErrors; more > 0 {
-		texts = append(texts, fmt.Sprintf("and %d more topics", more))
+		texts = append(texts, fmt.Sprintf("and %d more", more))
 	}
 	return strings.Join(texts, "; ")
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
@@ -58,7 +59,7 @@ func (t *Topic) Validate() error {
 		errs = append(errs, errors.New("the server keeps this name for itself"))
 	}
 	if t.Partitions < 0 || t.Partitions > MaxTopicPartitions {
-		errs = append(errs, fmt.Errorf("%d partitions: must be 1 to %d", t.Partitions, MaxTopicPartitions))
+		errs = append(errs, fmt.Errorf("%s: must be 1 to %d", units.Count(t.Partitions, "partition"), MaxTopicPartitions))
 	}
 	for _, name := range slices.Sorted(maps.Keys(t.Settings)) {
 		setting, err := catalog.FindSetting(name)

@@ -466,5 +466,5 @@ func TestVerifyChoosesOffsets(t *testing.T) {
 	require.Equal(t, "the same: nodes 1, 2, at global offsets 10 to 87\n", got.stdout)
 	require.Contains(t, got.stderr, "node 3 not compared: connect to ")
 	c.Nodes[1].Close()
-	require.Contains(t, at(t, c.Nodes[0], "cluster verify", "").stderr, "cannot compare: only 1 of 4 nodes have a log and answer")
+	require.Contains(t, at(t, c.Nodes[0], "cluster verify", "").stderr, "cannot compare: only 1 of 4 nodes responded with a log")
 }

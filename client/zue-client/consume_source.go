@@ -73,9 +73,9 @@ func (c *consumer) find(ctx context.Context, names []string) (*source, error) {
 	}
 	switch n := len(src.ranges); {
 	case n > wire.MaxFetchPartitions:
-		return nil, fmt.Errorf("the topics have %d partitions: must be at most %d; --all has no such limit", n, wire.MaxFetchPartitions)
+		return nil, fmt.Errorf("the topics have %s: must be at most %d; --all has no such limit", units.Count(n, "partition"), wire.MaxFetchPartitions)
 	case n > 1 && (o.from > 0 || o.to != math.MaxUint64):
-		return nil, program.Usagef("--from and --to: need one topic and one --partition, because each of the %d partitions has its own offsets", n)
+		return nil, program.Usagef("--from and --to: need one topic and one --partition, because each of the %s has its own offsets", units.Count(n, "partition"))
 	case n > 1:
 		o.hasFrom = false // --from 0 is the first record of each
 	}

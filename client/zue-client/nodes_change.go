@@ -259,7 +259,7 @@ func (a *app) printJoined(sv *survey, n newcomer, voter bool) error {
 	if !voter {
 		when := "when more of the other voters are in sync"
 		if len(voters)%2 == 1 {
-			when = fmt.Sprintf("together with the next node that you add, because %d voters tolerate no more failures than %d", len(voters)+1, len(voters))
+			when = fmt.Sprintf("together with the next node that you add, because %s tolerate no more failures than %d", units.Count(len(voters)+1, "voter"), len(voters))
 		}
 		text = fmt.Sprintf("node %d has joined, and has all records. It becomes a voter %s\n", n.node, when)
 	}
@@ -268,6 +268,14 @@ func (a *app) printJoined(sv *survey, n newcomer, voter bool) error {
 		Voter  bool     `json:"voter"`
 		Voters []uint16 `json:"voters"`
 	}{n.node, voter, voters})
+}
+
+// nodeNames returns text such as "node 1" or "nodes 1, 2".
+func nodeNames(nodes []uint16) string {
+	if len(nodes) == 1 {
+		return "node " + numberList(nodes)
+	}
+	return "nodes " + numberList(nodes)
 }
 
 // numberList returns text such as "1, 2, 3".
@@ -339,10 +347,10 @@ func (a *app) remove(ctx context.Context, s server, nodes []uint16) error {
 			state = fmt.Sprintf("the leader, node %d, is still changing the membership", sv.Leader.Cluster.Node)
 		}
 		if w.same(state) > w.patience {
-			return fmt.Errorf("remove nodes %s: not complete after %s: %s. Run the command again", numberList(nodes), units.Duration(w.patience), state)
+			return fmt.Errorf("remove %s: not complete after %s: %s. Run the command again", nodeNames(nodes), units.Duration(w.patience), state)
 		}
 		if err := pause(ctx, changePoll); err != nil {
-			return fmt.Errorf("remove nodes %s: %s: %w", numberList(nodes), state, err)
+			return fmt.Errorf("remove %s: %s: %w", nodeNames(nodes), state, err)
 		}
 	}
 }

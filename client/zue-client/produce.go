@@ -171,7 +171,7 @@ func (o *produceOptions) onlyPartition(topic *client.Topic) (*client.Partition, 
 	case o.key != nil && o.separator == nil:
 		return topic.PartitionFor(o.key), nil
 	case o.conditional:
-		return nil, program.Usagef("--expect-offset: needs --partition or --key, because topic %q has %d partitions, with offsets of their own", topic.Name(), n)
+		return nil, program.Usagef("--expect-offset: needs --partition or --key, because topic %q has %s, with offsets of their own", topic.Name(), units.Count(n, "partition"))
 	}
 	return nil, nil
 }

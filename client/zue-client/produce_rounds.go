@@ -340,7 +340,7 @@ func (p *producer) report(failure error) error {
 		s := result.Partitions[0]
 		where = fmt.Sprintf(" in %s/%d, at %s", result.Topic, s.Partition, span("offset", s.First, s.Last))
 	} else if n > 1 {
-		where = fmt.Sprintf(" in %d partitions of %s", n, result.Topic)
+		where = fmt.Sprintf(" in %s of %s", units.Count(n, "partition"), result.Topic)
 	}
 	text := "stored " + units.Count(result.Records, "record") + where
 	if failure == nil {

@@ -9,6 +9,7 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/recordtext"
+	"github.com/zue-log/zue/internal/units"
 )
 
 // selection holds the values of --topic and --partition. Without them, a command uses partition 0 of the topic
@@ -63,7 +64,7 @@ func (s *selection) one(ctx context.Context, c *client.Client) (*client.Partitio
 		return nil, err
 	}
 	if n := len(partitions); n > 1 {
-		return nil, program.Usagef("missing: --partition, from 0 to %d, because topic %q has %d partitions", n-1, s.topic, n)
+		return nil, program.Usagef("missing: --partition, from 0 to %d, because topic %q has %s", n-1, s.topic, units.Count(n, "partition"))
 	}
 	return partitions[0], nil
 }

@@ -154,7 +154,7 @@ func addTopics(t *table, topics *wire.TopicsStatus) {
 	if len(topics.Busiest) < topics.Count {
 		which = "; the busiest"
 	}
-	t.add("\n%d topics with %d partitions%s:", topics.Count, topics.Partitions, which)
+	t.add("\n%s with %s%s:", units.Count(topics.Count, "topic"), units.Count(topics.Partitions, "partition"), which)
 	t.add("topic\trecords\tbytes\trecords/s\tbytes/s")
 	for _, topic := range topics.Busiest {
 		t.add("%s\t%d\t%s\t%.1f\t%s", printable(topic.Name), topic.Records, units.Size(topic.Bytes), topic.RecordsPerSecond, units.Size(int64(topic.BytesPerSecond)))

@@ -136,7 +136,7 @@ func (a *app) compare(ctx context.Context, s server, from, to uint64) (*survey, 
 	v.chained = min(max(v.chained, v.From), v.To)
 	switch {
 	case len(v.Nodes) < 2:
-		return nil, nil, fmt.Errorf("cannot compare: only %d of %s have a log and answer", len(v.Nodes), units.Count(len(sv.Nodes), "node"))
+		return nil, nil, fmt.Errorf("cannot compare: only %d of %s responded with a log", len(v.Nodes), units.Count(len(sv.Nodes), "node"))
 	case v.From >= v.To:
 		return nil, nil, fmt.Errorf("nothing to compare: %s", strings.Join(ranges, ", "))
 	}
@@ -222,15 +222,12 @@ func (v *verification) text() string {
 		fmt.Fprintf(&b, "  node %d: %s\n", r.Node, r)
 	}
 	for _, group := range v.groups() {
-		p, word := group[0], "node"
+		p := group[0]
 		var nodes []uint16
 		for _, g := range group {
 			nodes = append(nodes, g.Node)
 		}
-		if len(nodes) > 1 {
-			word = "nodes"
-		}
-		fmt.Fprintf(&b, "  %s %s: entry %d of term %d, global offsets %d to %d, chain %s\n", word, numberList(nodes), p.Index, p.Term, p.First, p.Next-1, p.Chain)
+		fmt.Fprintf(&b, "  %s: entry %d of term %d, global offsets %d to %d, chain %s\n", nodeNames(nodes), p.Index, p.Term, p.First, p.Next-1, p.Chain)
 	}
 	b.WriteString("  first copy the data directories of all nodes: some acknowledged records may be on one node only\n")
 	return b.String()

@@ -136,5 +136,5 @@ func (c *Cluster) follows(id uint16) bool {
 
 // VotersInSync returns text such as "2 of 3 voters are in sync".
 func VotersInSync(inSync, voters int) string {
-	return fmt.Sprintf("%d of %s %s in sync", inSync, units.Count(voters, "voter"), english.PluralWord(inSync, "is", "are"))
+	return fmt.Sprintf("%d of %s %s in sync", inSync, units.Count(voters, "voter"), units.Verb(inSync, "is", "are"))
 }

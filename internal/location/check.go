@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/storage/bucket"
 )
 
@@ -68,7 +69,7 @@ func Check(ctx context.Context, b bucket.Bucket, o CheckOptions, report func(Che
 	run(ctx, "replace the object with a large one", c.replace)
 	run(ctx, "delete a missing object", c.deleteMissing)
 	if run(ctx, "delete the object", c.deleteWritten) { // otherwise, many more objects would stay behind
-		run(ctx, fmt.Sprintf("write and list %d objects", o.ListedObjects), c.listMany)
+		run(ctx, fmt.Sprintf("write and list %s", units.Count(o.ListedObjects, "object")), c.listMany)
 	}
 	cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
@@ -124,7 +125,7 @@ func (c *checker) expectListing(ctx context.Context, after string, want []string
 	}
 	objects = slices.DeleteFunc(objects, func(o bucket.Object) bool { return !strings.HasPrefix(o.Key, c.stem) })
 	if !slices.EqualFunc(objects, want, func(o bucket.Object, key string) bool { return o.Key == key }) {
-		return nil, fmt.Errorf("the listing has %d objects, which are not the expected %d: it must show each write and deletion at once", len(objects), len(want))
+		return nil, fmt.Errorf("the listing has %s, which are not the expected %d: it must show each write and deletion at once", units.Count(len(objects), "object"), len(want))
 	}
 	return objects, nil
 }

@@ -90,7 +90,7 @@ func ParseSize(text string) (int, error) {
 
 // Integer is the type of a size or a count.
 type Integer interface {
-	~int | ~int32 | ~int64 | ~uint32 | ~uint64
+	~int | ~int16 | ~int32 | ~int64 | ~uint32 | ~uint64
 }
 
 // Size returns a rounded size, such as "1.5 GiB".
@@ -110,3 +110,6 @@ func ExactSize(bytes int) string {
 func Count[N Integer](n N, thing string) string {
 	return fmt.Sprint(n, " ", english.PluralWord(int(n), thing, ""))
 }
+
+// Verb returns the form of a verb whose subject is n things, as in "1 of 3 nodes is running".
+func Verb(n int, singular, plural string) string { return english.PluralWord(n, singular, plural) }

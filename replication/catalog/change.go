@@ -195,13 +195,13 @@ func (c *Catalog) checkChange(ch *Change, in views, partitions int, next uint64)
 	case ch.Op == Alter || ch.Op == Replace:
 		return first, 0, nil
 	case ch.Partitions == 0 || ch.Partitions > MaxPartitions:
-		return 0, 0, fmt.Errorf("%w: %q with %d partitions: 1 to %d are allowed", ErrCount, ch.Name, ch.Partitions, MaxPartitions)
+		return 0, 0, fmt.Errorf("%w: %q with a partition count of %d: 1 to %d are allowed", ErrCount, ch.Name, ch.Partitions, MaxPartitions)
 	case more < 0:
-		return 0, 0, fmt.Errorf("%w: %q with %d partitions: it has %d, and cannot shrink", ErrCount, ch.Name, ch.Partitions, old)
+		return 0, 0, fmt.Errorf("%w: %q with a partition count of %d: it has %d, and cannot shrink", ErrCount, ch.Name, ch.Partitions, old)
 	case partitions+more-c.sparePartitions(ch.Name) > c.maxPartitions:
-		return 0, 0, fmt.Errorf("%w: %q with %d partitions: all topics have %d, and at most %d are allowed", ErrPartitions, ch.Name, ch.Partitions, partitions, c.maxPartitions)
+		return 0, 0, fmt.Errorf("%w: %q with a partition count of %d: all topics have %d, and at most %d are allowed", ErrPartitions, ch.Name, ch.Partitions, partitions, c.maxPartitions)
 	case next+uint64(more) > math.MaxUint32:
-		return 0, 0, fmt.Errorf("%w: %q with %d partitions: the log has used all numbers of partitions", ErrInvalid, ch.Name, ch.Partitions)
+		return 0, 0, fmt.Errorf("%w: %q with a partition count of %d: the log has used all numbers of partitions", ErrInvalid, ch.Name, ch.Partitions)
 	}
 	return first, more, nil
 }

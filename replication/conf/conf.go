@@ -200,6 +200,6 @@ func (p *parser) check() {
 	}
 	if q := p.conf.Quorum; q > 0 && (q < majority || q > n) {
 		p.Line = p.seen["quorum"]
-		p.Fault("quorum %d of %d nodes: must be a majority, from %d to %d", q, n, majority, n)
+		p.Fault("quorum %d of %d: must be a majority of the nodes, from %d to %d", q, n, majority, n)
 	}
 }

@@ -42,7 +42,7 @@ func TestFaults(t *testing.T) {
 		"node 1 h 9001 follower\nnode 1 h 9001 follower\nquorum 3": `f:2: node 1 is already on line 1
 f:2: address h:9001 is already on line 1
 f: no leader: exactly one node must be marked as leader
-f:3: quorum 3 of 2 nodes: must be a majority, from 2 to 2`,
+f:3: quorum 3 of 2: must be a majority of the nodes, from 2 to 2`,
 		"node x h 0 boss\nnode 2 h 9\nwhat 3\nnode 3 h 70000 leader\nnode 4 h 1 leader\nquorum\nquorum 0\nquorum 2\ntimeout -1\nelection maybe\nelection_timeout 1": `f:1: node "x": must be a number from 1 to 65534
 f:1: port "0": must be a number from 1 to 65535
 f:1: "boss": must be leader or follower

@@ -303,9 +303,9 @@ func (c *Core) Remove(ids ...NodeID) error {
 	inSync := len(slices.DeleteFunc(c.inSync(), leaves))
 	switch {
 	case left < max(c.cfg.Quorum, 1):
-		return fmt.Errorf("remove nodes %v: %d voters would remain, but the configured quorum is %d", ids, left, max(c.cfg.Quorum, 1))
+		return fmt.Errorf("remove nodes %v: the number of voters would fall to %d, but the configured quorum is %d", ids, left, max(c.cfg.Quorum, 1))
 	case inSync < left/2+1:
-		return fmt.Errorf("remove nodes %v: only %d of the remaining %d voters are in sync, so the cluster would stop: start or replace the others first", ids, inSync, left)
+		return fmt.Errorf("remove nodes %v: too few of the remaining voters are in sync (%d of %d), so the cluster would stop: start or replace the others first", ids, inSync, left)
 	}
 	if err := c.changeList(l); err != nil {
 		return fmt.Errorf("remove nodes %v: %w", ids, err)

@@ -49,7 +49,7 @@ func TestInvalidNodes(t *testing.T) {
 	require.ErrorContains(t, one.AddNode(core.Node{}, ""), "between 1 and 65534")
 	require.ErrorContains(t, one.AddNode(core.Node{ID: 4, Address: strings.Repeat("a", 256)}, ""), "at most 255 bytes")
 	require.ErrorContains(t, one.Remove(3, 4), "node 4: it is not in the cluster")
-	require.ErrorContains(t, one.Remove(1, 2, 3), "0 voters would remain")
+	require.ErrorContains(t, one.Remove(1, 2, 3), "voters would fall to 0")
 	var err error
 	for id := core.NodeID(4); err == nil && id < 20; id++ {
 		err = one.AddNode(core.Node{ID: id, Address: fmt.Sprintf("%0250d", id)}, "")
@@ -227,7 +227,7 @@ func TestNeededNodeStays(t *testing.T) {
 	s := startThree(t)
 	s.nodes[2].crash()
 	s.tick(nil, 60)
-	require.ErrorContains(t, s.nodes[0].core.Remove(2), "only 1 of the remaining 2 voters are in sync")
+	require.ErrorContains(t, s.nodes[0].core.Remove(2), "too few of the remaining voters are in sync (1 of 2)")
 	require.NoError(t, s.nodes[0].core.Remove(3))
 }
 

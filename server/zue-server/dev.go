@@ -22,6 +22,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/server/internal/local"
@@ -204,7 +205,7 @@ func (d *dev) open() (err error) {
 // start starts the nodes, and waits until they are ready.
 func (d *dev) start(ctx context.Context) error {
 	if n := len(d.cluster.Nodes); d.nodesSet && n != d.options.Nodes {
-		return fmt.Errorf("--nodes %d: %s has %d nodes: omit --nodes, or choose another --dir", d.options.Nodes, filepath.Join(d.options.Dir, "cluster.conf"), n)
+		return fmt.Errorf("--nodes %d: %s has %s: omit --nodes, or choose another --dir", d.options.Nodes, filepath.Join(d.options.Dir, "cluster.conf"), units.Count(n, "node"))
 	}
 	d.client.Dial = func(ctx context.Context, address string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "tcp", cmp.Or(d.cluster.Routes[address], address))

@@ -85,7 +85,7 @@ func TestDevKeepsItsDirectory(t *testing.T) {
 
 	var stdout, stderr bytes.Buffer
 	require.Equal(t, exitFailed, run(t.Context(), []string{"dev", "--dir", dir, "--nodes", "2"}, &stdout, &stderr))
-	require.Contains(t, stderr.String(), "has 1 nodes: omit --nodes")
+	require.Contains(t, stderr.String(), "has 1 node: omit --nodes")
 }
 
 // The nodes work although they cannot resolve the host that clients get, as in a container. The image's variables have no effect.

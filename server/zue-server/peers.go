@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server"
@@ -52,7 +53,7 @@ func parsePeers(peers string) (conf.Conf, error) {
 		c.Nodes = append(c.Nodes, n)
 	}
 	if len(c.Nodes) > conf.MaxNodes {
-		return c, fmt.Errorf("%d nodes: must be at most %d", len(c.Nodes), conf.MaxNodes)
+		return c, fmt.Errorf("%s: must be at most %d", units.Count(len(c.Nodes), "node"), conf.MaxNodes)
 	}
 	return c, nil
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/zue-log/zue/internal/location"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/progress"
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/rebuild"
@@ -323,7 +324,7 @@ func (r *rebuilder) recover(ctx context.Context, from, dir string) error {
 		others := slices.DeleteFunc(slices.Clone(src.Voters), func(p core.PeerID) bool { return p == src.Peer })
 		running := r.running(ctx, src, others)
 		if left := len(src.Voters) - len(others) + len(running); left > len(src.Voters)/2 {
-			return false, fmt.Errorf("nothing was changed, because nothing is lost: %d of %d nodes are a majority, and these still run: %s. Start this node again with %s", left, len(src.Voters), list(running), dir)
+			return false, fmt.Errorf("nothing was changed, because nothing is lost: %d of %s are a majority, and these still run: %s. Start this node again with %s", left, units.Count(len(src.Voters), "node"), list(running), dir)
 		}
 		fmt.Fprintf(r.out, `
 Node %d becomes the only member of a new cluster.

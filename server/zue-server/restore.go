@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/storage/vfs"
@@ -179,7 +180,7 @@ func (r *rebuilder) reportDeletion(src *rebuild.Source, name string) error {
 	}
 	topic := topics[slices.IndexFunc(topics, func(t rebuild.Topic) bool { return t.Name == name })] // rebuild.Open has checked it
 	r.result.Deletion = &deletionReport{Topic: name, Records: topic.Records, Recreated: src.Recreated, Earlier: src.EarlierDeletions}
-	fmt.Fprintf(r.out, "The log ends just before the deletion of topic %s, which has %d records.\n", name, topic.Records)
+	fmt.Fprintf(r.out, "The log ends just before the deletion of topic %s, which has %s.\n", name, units.Count(topic.Records, "record"))
 	for _, offset := range src.EarlierDeletions {
 		fmt.Fprintf(r.out, "An earlier topic with this name was deleted at global offset %d. To get that one, restore with --until %[1]d.\n", offset)
 	}

@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/server/internal/local"
@@ -157,7 +158,8 @@ func (c *Cluster) Addrs() []string { return c.local.Addresses() }
 func (c *Cluster) Leader() int {
 	c.t.Helper()
 	if !c.hasMajority() {
-		c.t.Fatalf("zuetest: there is no leader, because only %d of %d nodes are running", len(c.running), len(c.local.Nodes))
+		c.t.Fatalf("zuetest: there is no leader, because only %d of %s %s running",
+			len(c.running), units.Count(len(c.local.Nodes), "node"), units.Verb(len(c.running), "is", "are"))
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()

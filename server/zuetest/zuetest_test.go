@@ -282,7 +282,7 @@ func TestMisuse(t *testing.T) {
 		"node 0: must be between 1 and 1":   func(t testing.TB) { Start(t).Stop(0) },
 		"node 1 is running":                 func(t testing.TB) { Start(t).Restart(1) },
 		"node 1 is not running":             func(t testing.TB) { crashed(t).Stop(1) },
-		"only 0 of 1 nodes are running":     func(t testing.TB) { crashed(t).Leader() },
+		"only 0 of 1 node are running":      func(t testing.TB) { crashed(t).Leader() },
 	} {
 		tb := &fatalTB{TB: t}
 		var test sync.WaitGroup

@@ -14,6 +14,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/tools/deploy/internal/cluster"
 	"github.com/zue-log/zue/tools/deploy/internal/machine"
@@ -89,7 +90,7 @@ func noArgs(_ *cobra.Command, args []string) error { return program.CheckArgs(ar
 
 func oneArg(_ *cobra.Command, args []string) error {
 	if len(args) != 1 {
-		return program.Usagef("want one <id>, not %d arguments", len(args))
+		return program.Usagef("want one <id>, not %s", units.Count(len(args), "argument"))
 	}
 	return nil
 }

@@ -1,4 +1,5 @@
-// Package docs checks the links, the index and the sizes of the pages. It needs the whole tree, so "go test" runs it, and Bazel does not.
+// Package docs checks the links, the index and the sizes of the pages, and the plurals in messages.
+// It needs the whole tree, so "go test" runs it, and Bazel does not.
 package docs
 
 import (

@@ -86,7 +86,7 @@ groups:
       - alert: ZueTierMissing
         expr: max(zue_tier_missing_objects) > 0
         labels: {severity: critical}
-        annotations: {summary: "the bucket lacks {{ $value }} tiered objects, so their records are unreadable"}
+        annotations: {summary: "tiered objects are missing from the bucket ({{ $value }}), so their records are unreadable"}
       - alert: ZueSlowAppends
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(zue_append_duration_seconds_bucket[5m]))) > 0.5
         for: 10m

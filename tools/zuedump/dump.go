@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/inspect"
@@ -305,7 +306,7 @@ func (d *dumper) index(x *inspect.IndexItem) {
 	d.printf("%12s  %s: %s", "index", x.Path, x.Health)
 	switch x.Health {
 	case inspect.IndexGood:
-		d.printf(", %d points up to position %d, offset %d", x.Count, x.End, x.Last.Offset)
+		d.printf(", %s up to position %d, offset %d", units.Count(x.Count, "point"), x.End, x.Last.Offset)
 	case inspect.IndexOpen:
 		d.printf(": the log is open, or was not closed cleanly")
 	case inspect.IndexMissing:

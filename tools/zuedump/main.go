@@ -23,6 +23,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/inspect"
 	"github.com/zue-log/zue/storage/vfs"
@@ -79,7 +80,7 @@ func command() *cobra.Command {
 		Version: storage.Version,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) != 1 || args[0] == "" {
-				return program.Usagef("got %d arguments, want the path of a data directory or of a .log file", len(args))
+				return program.Usagef("got %s, want the path of a data directory or of a .log file", units.Count(len(args), "argument"))
 			}
 			c.path = program.FromCaller(args[0])
 			return c.validate()

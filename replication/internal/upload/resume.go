@@ -218,7 +218,7 @@ func (u *Uploader) checkNothingLost(ctx context.Context) error {
 	if err != nil || len(lost) == 0 {
 		return err
 	}
-	return fmt.Errorf("%w: the bucket does not have %d of %d objects, such as %s; mount it, name the old one in --former-bucket, or add --accept-loss",
+	return fmt.Errorf("%w: objects are missing from the bucket (%d of %d), such as %s; mount it, name the old one in --former-bucket, or add --accept-loss",
 		ErrLosesRecords, len(lost), all, u.o.Node.Catalog().Describe(&lost[0]))
 }
 

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
@@ -82,7 +83,7 @@ func (c *Caller) ChangeUsers(changes ...wire.UserChangeRequest) error {
 		return nil
 	}
 	if len(changes) > maxUserChanges {
-		return fault.New(fault.InvalidUser, "%d changes of users and grants: a request can make at most %d", len(changes), maxUserChanges)
+		return fault.New(fault.InvalidUser, "%s of users and grants: a request can make at most %d", units.Count(len(changes), "change"), maxUserChanges)
 	}
 	leave, err := c.Meter.EnterChange()
 	if err != nil {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/storage/batch"
@@ -35,7 +36,7 @@ func (c *Caller) AppendAndWait(batches []Batch) error {
 		return err
 	}
 	if len(outcome.Offsets) != len(batches) {
-		return fault.New(fault.IO, "the leader has answered %d of %d batches", len(outcome.Offsets), len(batches))
+		return fault.New(fault.IO, "the leader has answered %d of %s", len(outcome.Offsets), units.Count(len(batches), "batch"))
 	}
 	for i, offset := range outcome.Offsets {
 		batches[i].First, batches[i].End = offset, offset

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/catalog"
@@ -136,7 +137,7 @@ func (b *Broker) obstacles() (found [numReasons]string) {
 	case errors.Is(st.Refusal, core.ErrDiskFull):
 		found[diskFull] = "the disks of too many nodes are full"
 	case errors.Is(st.Refusal, core.ErrInsufficientISR):
-		found[notInSync] = fmt.Sprintf("fewer than %d voters are in sync", st.Quorum)
+		found[notInSync] = fmt.Sprintf("fewer than %s are in sync", units.Count(st.Quorum, "voter"))
 	case st.Refusal != nil && !errors.Is(st.Refusal, core.ErrNotLeader):
 		found[ioError] = st.Refusal.Error()
 	}

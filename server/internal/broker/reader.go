@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -176,7 +177,7 @@ func (r *Reader) eachPlace(do func(p *place, number uint32, b Bounds) error) err
 		c.downloads.waited = 0
 		return c.EachPartition(len(r.places), func(i int) error {
 			if time.Since(began)-c.downloads.waited > c.broker.Limits.Timeouts.Frame {
-				return fault.New(fault.SearchTooLong, "the search in %d partitions has taken too long: retry, or read fewer", len(r.places))
+				return fault.New(fault.SearchTooLong, "the search in %s has taken too long: retry, or read fewer", units.Count(len(r.places), "partition"))
 			}
 			ref := r.ref(&r.places[i])
 			bounds, err := topics.bounds(&ref)
@@ -257,7 +258,7 @@ func (b *Broker) appliedEnd() uint64 {
 // SeekOffset moves the reader before an offset of its only partition. With several partitions, the offset must be 0.
 func (r *Reader) SeekOffset(offset uint64) error {
 	if len(r.places) > 1 && offset > 0 {
-		return fault.New(fault.OutOfRange, "offset %d: name one of the %d partitions, which have their own offsets", offset, len(r.places))
+		return fault.New(fault.OutOfRange, "offset %d: name one of the %s, which have their own offsets", offset, units.Count(len(r.places), "partition"))
 	}
 	r.pinned, r.cursor.Global = true, math.MaxUint64
 	return r.eachPlace(func(p *place, number uint32, b Bounds) error {

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
@@ -292,7 +293,7 @@ func (c *Caller) changeWithinLimits(request topicChanges) (refused []*fault.Erro
 	request.Origin = c.Origin()
 	refused, forwarded, err := changeTopics(c, request)
 	if err == nil && len(refused) != len(request.Changes) {
-		err = fault.New(fault.IO, "the leader has answered %d of %d changes", len(refused), len(request.Changes))
+		err = fault.New(fault.IO, "the leader has answered %d of %s", len(refused), units.Count(len(request.Changes), "change"))
 	}
 	if err != nil || request.DryRun {
 		return refused, err

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
@@ -138,7 +139,7 @@ func (c *Cluster) warnings(s *core.Status, links map[core.NodeID]peerLink, sync 
 		warn(linked && !l.up, "no connection to %s since %s%s", c.nodeList([]core.NodeID{n.ID}), l.since.UTC().Format(time.RFC3339), trouble)
 	}
 	w = append(w, c.addressWarnings(links)...)
-	warn(s.Damage > 0, "the log is damaged in %d places: the node is repairing it with copies from other nodes", s.Damage)
+	warn(s.Damage > 0, "the log is damaged in %s: the node is repairing it with copies from other nodes", units.Count(s.Damage, "place"))
 	warn(s.FailedRepairs > 0, "this node could not repair damage in its log (failed attempts since its start: %d): start all nodes, "+
 		"and check the disks. The next read or scrub tries again", s.FailedRepairs)
 	warn(sync != storage.SyncAlways(), "--sync is %s: acknowledged records can be lost if several machines lose power at once; --sync always prevents this", sync)
@@ -149,7 +150,7 @@ func (c *Cluster) warnings(s *core.Status, links map[core.NodeID]peerLink, sync 
 func (c *Cluster) meaning(p storage.SyncPolicy) string {
 	copies := "a majority of the nodes"
 	if c.o.Conf.Quorum != 0 {
-		copies = fmt.Sprintf("%d nodes", c.o.Conf.Quorum)
+		copies = units.Count(c.o.Conf.Quorum, "node")
 	}
 	if p == storage.SyncAlways() {
 		return "an acknowledged record is on the disks of " + copies

@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/transport"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/auth"
@@ -190,7 +191,7 @@ func (c *Conn) RefuseExtra() error {
 	limits := c.server.Limits
 	limits.Reached.Connections.Add()
 	c.Warn("connection refused: too many connections", "max_connections", limits.Plan.Connections)
-	return fault.New(fault.Overloaded, "this server has its maximum of %d connections: retry later", limits.Plan.Connections)
+	return fault.New(fault.Overloaded, "this server has its maximum of %s: retry later", units.Count(limits.Plan.Connections, "connection"))
 }
 
 // Read implements io.Reader. While the server stops, it fails when the client pauses: see [Conn.Stopped].

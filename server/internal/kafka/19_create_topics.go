@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -71,8 +72,8 @@ func (b *brokers) creation(in *kmsg.CreateTopicsRequestTopic, defaultPartitions 
 	case len(in.ReplicaAssignment) > 0:
 		partitions, c.Objection = len(in.ReplicaAssignment), b.checkNewAssignment(in)
 	case factor == 0 || factor < -1 || factor > len(b.voters) && (partitions > 0 || partitions == -1):
-		c.Objection = fmt.Errorf("%w: %d copies of a partition are impossible: each of the %d voters has one",
-			kerr.InvalidReplicationFactor, factor, len(b.voters))
+		c.Objection = fmt.Errorf("%w: %s of a partition are impossible: the cluster has %s, and each voter has one copy",
+			kerr.InvalidReplicationFactor, units.Count(factor, "copy"), units.Count(len(b.voters), "voter"))
 	case partitions == -1:
 		partitions = defaultPartitions
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -55,9 +56,9 @@ func (b *brokers) checkGrowth(in *kmsg.CreatePartitionsRequestTopic, partitions 
 	more := int(in.Count) - partitions
 	switch {
 	case more <= 0:
-		return fault.New(fault.InvalidPartitions, "%d partitions: the topic has %d, and can only grow", in.Count, partitions)
+		return fault.New(fault.InvalidPartitions, "%s: the topic has %d, and can only grow", units.Count(in.Count, "partition"), partitions)
 	case in.Assignment != nil && len(in.Assignment) != more:
-		return fmt.Errorf("%w: it is for %d partitions, but %d are new", kerr.InvalidReplicaAssignment, len(in.Assignment), more)
+		return fmt.Errorf("%w: it is for %s, but the request adds %d", kerr.InvalidReplicaAssignment, units.Count(len(in.Assignment), "partition"), more)
 	}
 	for _, p := range in.Assignment {
 		if err := cmp.Or(b.checkAssignment(p.Replicas), checkSameCount(p.Replicas, in.Assignment[0].Replicas)); err != nil {

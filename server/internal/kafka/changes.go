@@ -6,6 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
 )
@@ -46,7 +47,7 @@ func withoutRepeats[T any, K comparable](all []T, key func(*T) K) (first []*T, r
 // checkPartitions refuses too many partitions for one topic, with Kafka's error for too many in one request.
 func checkPartitions(count int) error {
 	if count > broker.MaxPartitions {
-		return fmt.Errorf("%w: %d partitions: a topic can have at most %d", kerr.PolicyViolation, count, broker.MaxPartitions)
+		return fmt.Errorf("%w: %s: a topic can have at most %d", kerr.PolicyViolation, units.Count(count, "partition"), broker.MaxPartitions)
 	}
 	return nil
 }

@@ -15,6 +15,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server"
@@ -232,7 +233,7 @@ func (c *Cluster) checkReady() (core.NodeID, error) {
 	}
 	leader := running[i]
 	if inSync := leader.Member.Status().Cluster.InSync; len(c.Nodes) > 1 && inSync < len(running) {
-		return 0, fmt.Errorf("%d of %d running nodes are in sync", inSync, len(running))
+		return 0, fmt.Errorf("in sync: %d of %s", inSync, units.Count(len(running), "running node"))
 	}
 	for _, n := range running {
 		if n.leader() != leader.ID {

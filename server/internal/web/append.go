@@ -12,6 +12,7 @@ import (
 
 	"github.com/zue-log/zue/internal/partitioner"
 	"github.com/zue-log/zue/internal/recordtext"
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -215,7 +216,7 @@ func (e *entry) add(c *broker.Caller, a *newAppend, now int64) error {
 // expect adds the condition that a partition ends at an offset. It returns the partition, which a topic with only one need not name.
 func (e *entry) expect(t broker.Topic, partition int, end uint64) (int, error) {
 	if partition == recordtext.NoPartition && len(t.Partitions) > 1 {
-		return 0, fault.New(fault.InvalidPartitions, `"expected_offset" needs "partition", because %s has %d partitions`, t.Name, len(t.Partitions))
+		return 0, fault.New(fault.InvalidPartitions, `"expected_offset" needs "partition", because %s has %s`, t.Name, units.Count(len(t.Partitions), "partition"))
 	}
 	partition = max(partition, 0)
 	at, err := e.batchFor(t, partition)

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/internal/health"
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -141,7 +142,7 @@ func refusal(c *health.Cluster) string {
 			return ""
 		}
 		answering := len(slices.DeleteFunc(slices.Clone(c.Nodes), func(n health.Node) bool { return n.Status == nil }))
-		return fmt.Sprintf("%s; %d of %d nodes can be reached", c.Unready(), answering, len(c.Nodes))
+		return fmt.Sprintf("%s; %d of %s can be reached", c.Unready(), answering, units.Count(len(c.Nodes), "node"))
 	}
 	for _, r := range c.Leader.Refusals {
 		if cause, refused := strings.CutPrefix(r.Problem, "appends are refused ("); refused {

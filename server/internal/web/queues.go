@@ -11,6 +11,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/zue-log/zue/internal/recordtext"
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/share"
@@ -178,8 +179,9 @@ type receiptsError struct {
 func (e *receiptsError) Unwrap() error { return e.error }
 
 func invalidReceipts(a *coordinator.Acknowledgement, positions []int) error {
-	e := &receiptsError{error: fault.New(fault.NotLocked, "%d of %d receipts are not valid, so this request has changed nothing: they were used before, are for another group, "+
-		"their locks have ended, the leader has changed, or the group allows no renewals", len(positions), len(a.Outcomes))}
+	e := &receiptsError{error: fault.New(fault.NotLocked, "%d of %s %s not valid, so this request has changed nothing: they were used before, are for another group, "+
+		"their locks have ended, the leader has changed, or the group allows no renewals",
+		len(positions), units.Count(len(a.Outcomes), "receipt"), units.Verb(len(positions), "is", "are"))}
 	for _, i := range positions {
 		e.receipts = append(e.receipts, receiptText(a.Outcomes[i].Receipt))
 	}

@@ -78,7 +78,7 @@ function headline() {
   if (refusing) return { level: "alarm", text: `Appends are refused: ${refusing}` };
 
   const up = nodes.filter((n) => n.status).length;
-  let text = `${up} of ${nodes.length} nodes answer`;
+  let text = `${up} of ${nodes.length} nodes ${up === 1 ? "answers" : "answer"}`;
   if (up === nodes.length) text = up === 1 ? "One server" : `All ${up} nodes work`;
   if (warnings?.length) return { level: "bad", text: `${text}, ${count(warnings.length, "warning")}` };
   return { level: up === nodes.length ? "good" : "bad", text };
