@@ -49,7 +49,7 @@ func (im *Importer) Finish(ctx context.Context, o FinishOptions) (*Finished, err
 		return nil, err
 	}
 	quiet := time.Now().Add(o.Quiet)
-	if err := cmp.Or(im.reportConflicts(first), first.checkStill(first)); err != nil {
+	if err := cmp.Or(im.reportConflicts(first), im.checkNoTransaction(ctx, first)); err != nil {
 		return nil, err
 	}
 	if len(first.topics) == 0 && len(first.finished) == 0 {
@@ -97,6 +97,22 @@ func (im *Importer) inheritSelection(ctx context.Context) error {
 	}
 	im.begunOnly = !slices.ContainsFunc(s.topics, func(t *topic) bool { return strings.HasSuffix(t.zue.Source, allSuffix) })
 	return nil
+}
+
+// checkNoTransaction returns an error if a survey has found an unavailable partition or an open transaction. A survey asks for the last
+// stable offset before the end, so an ordinary append in between looks like a transaction. A second survey tells the two apart.
+func (im *Importer) checkNoTransaction(ctx context.Context, s *survey) error {
+	if err := s.unavailable(); err != nil {
+		return err
+	}
+	if s.checkStill(s) == nil {
+		return nil
+	}
+	again, err := im.survey(ctx)
+	if err != nil {
+		return err
+	}
+	return again.checkStill(s)
 }
 
 // checkStill returns an error unless the source has the same partitions and ends as in an earlier survey, and no open transaction.
