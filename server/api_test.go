@@ -442,6 +442,7 @@ func TestAPIReadOnly(t *testing.T) {
 	changes := map[string]string{
 		"POST /v1/topics/{topic}/records": `{"records":[{"value":""}]}`, "POST /v1/append": `{"appends":[{"topic":"default","records":[{"value":""}]}]}`,
 		"POST /v1/topics": `{"name":"t"}`, "PATCH /v1/topics/{topic}": `{}`, "DELETE /v1/topics/{topic}": ``, "POST /v1/groups/{group}/reset": `{"to":"end"}`,
+		"POST /v1/queues/{group}/redrive": `{}`, "POST /v1/queues/{group}/forget": `{}`,
 		"POST /v1/queues/{group}/receive": `{"topic":"default"}`, "POST /v1/queues/{group}/acknowledge": `{"accept":["AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"]}`,
 	}
 	for path, methods := range decoded[struct{ Paths map[string]map[string]any }](t, a.want(http.StatusOK, "GET /v1/openapi.json", "")).Paths {

@@ -266,6 +266,10 @@ func (in *instance) describe(st *wire.Status) {
 	st.Version, st.Host = Version, in.hostStatus()
 	st.Connections, st.Security.Guests, st.Security.FailedLogins = stats.Connections, stats.Guests, stats.FailedLogins
 	st.Transactions = in.transactionsStatus()
+	for _, n := range in.groups.DroppedJobs() {
+		st.DroppedJobs += n
+	}
+	st.QueuesFullOfDelays = in.groups.FullOfDelays()
 	in.describeBucket(st)
 	st.CutFiles = cutFiles(in.log)
 	st.Erasure.OldDirectories = oldDirectories(in.member.opts.Dir)

@@ -164,7 +164,7 @@ func TestQueueSurvivesCompaction(t *testing.T) {
 	jobs := a.receive("t", 6, "0s")
 	a.settle(http.StatusOK, "accept", "", jobs[1])
 	a.settle(http.StatusOK, "reject", "", jobs[2])
-	a.settle(http.StatusOK, "release", "", jobs[3:]...)
+	a.settle(http.StatusOK, "release", noDelay, jobs[3:]...)
 	n.awaitCompacted(filler, n.appendBatch(partition, batch.Append(nil, tombstones, 1)))
 	n.stop()
 	n.start()
@@ -228,7 +228,7 @@ func TestResultsAreWrittenOnce(t *testing.T) {
 	k := kafkaClient(t, led.addr)
 	createTopics(t, k, nil, "jobs", "results", "dead", "churn")
 	require.NoError(t, configureGroup(t, k, "errors.deadletterqueue.topic.name=dead", "errors.deadletterqueue.copy.record.enable=true",
-		"share.record.lock.duration.ms=1000", "share.delivery.count.limit=1000"))
+		"share.record.lock.duration.ms=1000", "share.delivery.count.limit=1000", "share.retry.backoff.ms=0"))
 	newAPI(t, led.addr).want(http.StatusOK, "POST /v1/topics/jobs/records", `{"records":[`+strings.Repeat(`{"value":"v"},`, count-1)+`{"value":"v"}]}`)
 	var apis []*api
 	for _, n := range c.nodes {

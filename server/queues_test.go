@@ -70,6 +70,8 @@ func createTopics(t *testing.T, c *kgo.Client, settings map[string]*string, name
 	require.NoError(t, created.Error())
 }
 
+const noDelay = `,"delay":"0s"`
+
 const oneResult = `,"appends":[{"topic":"results","records":[{"value":"result"}]}]`
 
 func TestQueueOverHTTP(t *testing.T) {
@@ -91,11 +93,11 @@ func TestQueueOverHTTP(t *testing.T) {
 	a.settle(http.StatusUnprocessableEntity, "renew", oneResult, first[1])
 	a.settle(http.StatusOK, "renew", "", first[1])
 	a.settle(http.StatusOK, "reject", "", first[1])
-	a.settle(http.StatusOK, "release", "", first[2])
+	a.settle(http.StatusOK, "release", noDelay, first[2])
 	again := a.receive("jobs", 3, "0s")
 	require.Equal(t, []string{"c#2"}, shown(again))
 	a.settle(http.StatusConflict, "accept", "", first[2])
-	a.settle(http.StatusOK, "release", "", again[0])
+	a.settle(http.StatusOK, "release", noDelay, again[0])
 
 	// The dead letters are there when their acknowledgements are answered.
 	letters := newAPI(t, led.addr).want(http.StatusOK, "GET /v1/topics/dead/records", "")
@@ -104,9 +106,10 @@ func TestQueueOverHTTP(t *testing.T) {
 
 	led.stop()
 	a = newAPI(t, c.leader().addr)
-	a.settle(http.StatusConflict, "accept", oneResult, second[0])
-	require.Equal(t, []string{"d#1"}, shown(a.receive("jobs", 3, "0s")))
-	require.Equal(t, []string{"result"}, a.page("/v1/topics/results/records").values())
+	require.Empty(t, a.receive("jobs", 3, "0s"), "the lock has survived the leader")
+	a.settle(http.StatusOK, "accept", oneResult, second[0])
+	a.settle(http.StatusConflict, "accept", oneResult, first[0])
+	require.Equal(t, []string{"result", "result"}, a.page("/v1/topics/results/records").values())
 }
 
 func TestQueueWithFranz(t *testing.T) {
@@ -155,7 +158,7 @@ func TestReceiveWaits(t *testing.T) {
 		jobs := <-got
 		require.Equal(t, []string{"new#1"}, shown(jobs))
 		go wait()
-		direct.settle(http.StatusOK, "release", "", jobs...)
+		direct.settle(http.StatusOK, "release", noDelay, jobs...)
 		jobs = <-got
 		require.Equal(t, []string{"new#2"}, shown(jobs))
 		direct.settle(http.StatusOK, "accept", "", jobs...)
@@ -183,7 +186,7 @@ func TestGapsBlockNoQueue(t *testing.T) {
 	require.NoError(t, k.EndTransaction(t.Context(), kgo.TryAbort))
 	jobs := a.receive("default", 1, "60s")
 	require.Equal(t, []string{"after the abort#1"}, shown(jobs))
-	a.settle(http.StatusOK, "release", "", jobs...)
+	a.settle(http.StatusOK, "release", noDelay, jobs...)
 
 	transact(100, "expired")
 	require.NoError(t, k.EndTransaction(t.Context(), kgo.TryCommit))

@@ -145,7 +145,7 @@ func (c *Cluster) Problems() (found []Problem) {
 			add(false, "node %d: it may open only %d files, and needs up to %d: raise the limit (ulimit -n, or LimitNOFILE in its systemd unit)", n.ID, h.MaxFiles, least)
 		}
 	}
-	return slices.Concat(found, c.cuts(), c.Bucket(), c.Tier(), c.Transactions(), minor,
+	return slices.Concat(found, c.droppedJobs(), c.cuts(), c.Bucket(), c.Tier(), c.Transactions(), c.delayedJobs(), minor,
 		c.certificates(), c.bootstrapProblems(), c.erasure(), c.Lagging(), c.differences())
 }
 

@@ -49,6 +49,10 @@ type Status struct {
 	Security SecurityStatus `json:"security"`
 
 	Transactions TransactionsStatus `json:"transactions"`
+	// DroppedJobs counts the jobs that share groups have dropped, and that were neither redriven nor forgotten. Only the leader knows it.
+	DroppedJobs int `json:"dropped_jobs,omitempty"`
+	// QueuesFullOfDelays counts the partitions in which a share group delivers no new jobs, because too many wait for a retry.
+	QueuesFullOfDelays int `json:"queues_full_of_delays,omitempty"`
 	// Bucket is nil if the server has no bucket.
 	Bucket *BucketStatus `json:"bucket,omitempty"`
 

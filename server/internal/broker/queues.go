@@ -76,6 +76,12 @@ func (c *Caller) Batches(s Span, visit func([]storage.PartitionBatch)) (next uin
 	return next, nil
 }
 
+// Compacted reports whether a resolved partition belongs to a compacted topic.
+func (c *Caller) Compacted(p PartitionRef) bool {
+	policy, _ := c.broker.policy(p.number)
+	return policy.Compact
+}
+
 // DecompressedSize is [batch.DecompressedSize] for a batch of the log.
 func DecompressedSize(body []byte) int {
 	return batch.DecompressedSize(body, storage.MaxDecompressedBytes)

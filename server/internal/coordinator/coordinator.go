@@ -47,6 +47,7 @@ type Coordinator struct {
 	queues        queueRequests
 
 	failingLetters atomic.Int64 // number of groups
+	drops          *dropReport
 
 	// The term of the last machine, and the time of that term's first one. The runner makes one machine at a time.
 	term    uint64
@@ -56,7 +57,7 @@ type Coordinator struct {
 
 // New starts a coordinator. The caller must call Wait.
 func New(b *broker.Broker, o Options) *Coordinator {
-	c := &Coordinator{broker: b, options: o}
+	c := &Coordinator{broker: b, options: o, drops: newDropReport()}
 	c.runner = statelog.StartRunner(b.Limits.Stopping, b.Node, wire.OffsetsTopic, c.newMachine, b.Logger)
 	c.overview = overview{
 		list: broker.Delegate(b, "list groups", c.listGroups), describe: broker.Delegate(b, "describe group", c.describeGroup),
@@ -66,9 +67,14 @@ func New(b *broker.Broker, o Options) *Coordinator {
 		settings: broker.Delegate(b, "settings of a group", c.settings), configure: broker.Delegate(b, "alter group", c.configure),
 		configured: broker.Delegate(b, "groups with settings", c.configured),
 	}
-	c.queues = queueRequests{receive: broker.Delegate(b, "receive", c.receive), acknowledge: broker.Delegate(b, "acknowledge", c.acknowledge)}
+	c.queues = queueRequests{
+		receive: broker.Delegate(b, "receive", c.receive), acknowledge: broker.Delegate(b, "acknowledge", c.acknowledge),
+		failed: broker.Delegate(b, "failed jobs", c.listFailedJobs), redrive: broker.Delegate(b, "redrive", c.redrive),
+		forget: broker.Delegate(b, "forget jobs", c.forgetJobs),
+	}
 	c.tasks.Go(c.maintain)
 	c.tasks.Go(c.writeDeadLetters)
+	c.tasks.Go(c.watchDrops)
 	c.tasks.Go(c.recordLags)
 	c.tasks.Go(c.abortOverdue)
 	return c
@@ -86,6 +92,7 @@ func (c *Coordinator) newMachine() *txn.Machine {
 		Catalog: c.catalog(),
 		Members: limit.NewQuota(limits.Plan.Members, &limits.Reached.Members),
 		Offsets: limit.NewQuota(limits.Plan.Offsets, &limits.Reached.Offsets), Retention: c.options.OffsetsRetention, Locks: c.locks,
+		Dropped: c.drops.add,
 	})
 	low, high := node.Clocks(limits.Stopping)
 	m.SetClock(time.Now(), low, high)
@@ -108,6 +115,7 @@ func (c *Coordinator) mayBegin(producer int64) bool {
 func (c *Coordinator) Wait() {
 	c.tasks.Wait()
 	c.runner.Wait()
+	c.logDrops()
 }
 
 // read looks at a group, if the caller has a right on it. It returns when the state that look has seen is committed.

@@ -32,9 +32,12 @@ type ShareFetch struct {
 	Reset *share.Reset
 	// Decompressed makes batches count for MaxBytes with their length after decompression.
 	Decompressed bool
+	// Existing makes the request fail instead of creating the group.
+	Existing bool
 
-	// Lock is set to the duration of the group's locks.
-	Lock time.Duration
+	// The request sets Settings and Unfinished, as in [share.Acquisition].
+	Settings   share.Settings
+	Unfinished share.Unfinished
 }
 
 // ShareAcks are acknowledgements in one partition. The offsets of the list ascend.
@@ -98,7 +101,13 @@ func (f *shareFetch) run() error {
 		if err != nil {
 			return err
 		}
-		f.Lock = a.Settings.Lock
+		if f.Existing && !a.Exists {
+			return errGroupDeleted
+		}
+		f.Settings = a.Settings
+		f.Unfinished = a.Unfinished
+		// A request that waits must not create its group again, because it might then deliver all jobs a second time.
+		f.Existing = f.Holder.Receipts && a.Exists
 		delivered := f.deliver(&a)
 		for missing := range slices.Chunk(a.Missing, share.MaxQueues) { // a later request would skip the records that arrive until then
 			if err = f.startQueues(missing, &a.Settings); err != nil {
@@ -110,7 +119,7 @@ func (f *shareFetch) run() error {
 			return nil // the next request finds the error again
 		case err != nil:
 			return err
-		case len(a.Missing) > 0:
+		case len(a.Missing) > 0 || a.Incomplete:
 			continue
 		}
 		// Locked offsets without a record were a gap, and records may follow it. A very long gap takes several requests.
@@ -128,6 +137,8 @@ func (c *Coordinator) enterShare(caller *broker.Caller, group string) error {
 	}
 	return c.broker.Fault(c.runner.Load(c.broker.Limits.Stopping))
 }
+
+var errGroupDeleted = fault.New(fault.UnknownGroup, "the share group was deleted, or has never existed")
 
 var errManyAcks = fault.New(fault.InvalidRequest, "a request can acknowledge records of at most %d partitions", share.MaxQueues)
 
@@ -182,7 +193,7 @@ func (f *shareFetch) step() (a share.Acquisition, err error) {
 		if f.acks != nil {
 			change = c.acknowledgeIn(m, now, f.acks)
 		}
-		a = m.Shares.Acquire(now, f.Group, f.Holder, f.bounds, f.MaxRecords)
+		a = m.Shares.Acquire(now, f.Group, f.Holder, f.bounds, f.MaxRecords, &change)
 		if f.acks != nil || len(a.Deliveries) > 0 {
 			committed = make(chan error, 1)
 			change.Answers = append(change.Answers, func(err error) { committed <- err })
@@ -210,6 +221,7 @@ func (f *shareFetch) deliver(a *share.Acquisition) bool {
 		d := &a.Deliveries[i]
 		p := f.readable[d.Position]
 		p.Batches, p.Err = r.read(p.Ref, d, f.bounds[d.Position].Until(&a.Settings))
+		d.Start = f.coordinator.logStart(d.Partition)
 		if len(d.Found) > 0 {
 			p.Locked, records, p.Err = d.Found, records+share.Count(d.Found), nil // the next request finds the error again
 		}

@@ -16,9 +16,11 @@ const ageBytes, minAgeBytes = 64 << 20, 16 << 10
 
 // QueueState is the part of a [GroupOffset] that only a share group has.
 type QueueState struct {
-	Locked int      `json:"locked" doc:"Records that workers have now."`
-	Dead   int      `json:"unwritten_dead_letters" doc:"Records that wait for their dead letters."`
-	Age    *float64 `json:"oldest_age_seconds" doc:"Of the first record that is not done. null without one, or after 64 MiB of reads."`
+	Locked  int      `json:"locked" doc:"Records that workers have now."`
+	Delayed int      `json:"delayed" doc:"Records that wait for a retry."`
+	Dropped uint64   `json:"dropped" doc:"Records that were given up without a dead letter, and neither redriven nor forgotten since."`
+	Dead    int      `json:"unwritten_dead_letters" doc:"Records that wait for their dead letters."`
+	Age     *float64 `json:"oldest_age_seconds" doc:"Of the first record that is not done. null without one, or after 64 MiB of reads."`
 
 	backlog broker.Span
 }
@@ -35,7 +37,7 @@ func (c *Coordinator) queueProgress(caller *broker.Caller, group string) (g prog
 	for _, q := range queues {
 		if q.Exists {
 			backlog := broker.Span{Partition: broker.Numbered(q.Partition.Number()), From: q.Start, End: q.End, Committed: committed}
-			state := &QueueState{Locked: q.Locked, Dead: q.Dead, backlog: backlog}
+			state := &QueueState{Locked: q.Locked, Delayed: q.Delayed, Dropped: q.Dropped, Dead: q.Dead, backlog: backlog}
 			g.offsets = append(g.offsets, GroupOffset{q.Partition.Topic(), q.Partition.Index(), q.Start, q.End, q.Backlog, state})
 		}
 	}
@@ -104,21 +106,25 @@ func (r *ageReader) search(b *batch.Framed, from uint64) (ms int64, found bool) 
 	return broker.NoTime, err != nil
 }
 
-// LetterBacklog is the number of records of a share group that wait for their dead letters.
-type LetterBacklog struct {
+// GroupCount is a number of records of a share group.
+type GroupCount struct {
 	Group   string
 	Records int
 }
 
-// LetterBacklogs returns the maxLags largest values of [Coordinator.UnwrittenLetters].
-func (c *Coordinator) LetterBacklogs() (all []LetterBacklog) {
-	counts := c.UnwrittenLetters()
+// LargestCounts returns as many of the largest counts of groups as the metrics show.
+func LargestCounts(counts map[string]int) (all []GroupCount) {
 	for _, group := range slices.Sorted(maps.Keys(counts)) {
-		all = append(all, LetterBacklog{group, counts[group]})
+		all = append(all, GroupCount{group, counts[group]})
 	}
-	slices.SortStableFunc(all, func(a, b LetterBacklog) int { return cmp.Compare(b.Records, a.Records) })
+	slices.SortStableFunc(all, func(a, b GroupCount) int { return cmp.Compare(b.Records, a.Records) })
 	return all[:min(len(all), maxLags)]
 }
 
 // FailingLetters returns the number of groups whose last attempt to write dead letters has failed.
 func (c *Coordinator) FailingLetters() int { return int(c.failingLetters.Load()) }
+
+// FullOfDelays returns the number of queues that deliver no new records because too many are delayed.
+func (c *Coordinator) FullOfDelays() int {
+	return peek(c, func(m *txn.Machine, _ time.Time) int { return m.Shares.FullOfDelays() })
+}

@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"maps"
@@ -26,7 +27,9 @@ const (
 	// letterTime is how long the letters for one entry may take. Each may need another batch to be read and decompressed.
 	letterTime = time.Second
 	// letterHeader begins the keys of the headers that Kafka gives a dead letter.
-	letterHeader = "__dlq.errors."
+	letterHeader = reservedHeader + "errors."
+	// reservedHeader begins the keys of the headers that a dead letter never takes from its record.
+	reservedHeader = "__dlq."
 )
 
 // prepareLetters adds the dead letters that a request will cause, as far as they can be written and fit into room bytes.
@@ -178,13 +181,21 @@ func (o *composer) add(l share.DeadLetter) error {
 		letter, err = o.originals.find(l.Partition, l.Offset)
 	}
 	if err == nil {
-		letter.Timestamp, letter.Headers = 0, append(slices.Clip(letter.Headers), o.headers(l, topic, index)...)
+		letter.Timestamp = 0
+		letter.Headers = slices.DeleteFunc(slices.Clone(letter.Headers), isReserved)
+		letter.Headers = append(letter.Headers, o.headers(l, topic, index)...)
 		err = o.write(l, int(index)%len(o.topic.Partitions), letter)
 	}
 	if err != nil {
 		return fmt.Errorf("offset %d in partition %d of %s: %w", l.Offset, index, topic, err)
 	}
 	return nil
+}
+
+// isReserved reports whether a header could pass for one of the server's. It ignores case, as some readers do.
+func isReserved(h batch.RecordHeader) bool {
+	n := len(reservedHeader)
+	return len(h.Key) >= n && bytes.EqualFold(h.Key[:n], []byte(reservedHeader))
 }
 
 func (o *composer) headers(l share.DeadLetter, topic string, index int32) (headers []batch.RecordHeader) {

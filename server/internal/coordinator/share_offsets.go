@@ -122,8 +122,9 @@ func (c *Coordinator) MoveQueues(caller *broker.Caller, group string, offsets []
 			o.Err = fault.New(fault.InvalidRequest, "start offset %d: must not be negative", o.Next)
 		}
 		if o.Err == nil {
-			t, _ := caller.Topic(o.Partition.Topic()) // it is empty if the topic was just deleted
-			positions = append(positions, share.Position{Partition: o.Partition.Number(), Offset: uint64(o.Next), Width: int32(len(t.Partitions))})
+			t, _ := caller.Topic(o.Partition.Topic())                     // it is empty if the topic was just deleted
+			next := max(uint64(o.Next), c.logStart(o.Partition.Number())) // earlier offsets would count as expired jobs
+			positions = append(positions, share.Position{Partition: o.Partition.Number(), Offset: next, Width: int32(len(t.Partitions))})
 		}
 	}
 	for more := true; more; more = len(positions) > 0 {

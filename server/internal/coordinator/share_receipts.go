@@ -33,14 +33,17 @@ const (
 type queueRequests struct {
 	receive     func(*broker.Caller, Receive) (Received, error)
 	acknowledge func(*broker.Caller, Acknowledgement) (Acknowledged, error)
+
+	failed, redrive, forget jobRequest
 }
 
 // Receive is a request for records of all partitions of a topic.
 type Receive struct {
 	Group, Topic string
 	MaxRecords   int
-	// Reset is [ShareFetch.Reset].
-	Reset *share.Reset
+	// Reset and Existing are as in [ShareFetch].
+	Reset    *share.Reset
+	Existing bool
 	// Wait is how long the request waits for a record. A follower does not send it to the leader, but waits itself.
 	Wait time.Duration `json:"-"`
 }
@@ -51,6 +54,11 @@ type Received struct {
 	Holder     string
 	Lock       time.Duration
 	Partitions []ReceivedPartition
+	// DeliveryLimit and Backoff are the group's settings. Backoff is the delay after a first failure.
+	DeliveryLimit int
+	Backoff       time.Duration
+	// Unfinished is set if Partitions is empty.
+	Unfinished share.Unfinished
 }
 
 // ReceivedPartition is like [SharePartition].
@@ -97,6 +105,7 @@ func (c *Coordinator) Receive(caller *broker.Caller, r Receive) (Received, error
 		if err != nil || len(got.Partitions) > 0 || led || time.Until(deadline) <= 0 {
 			return got, err
 		}
+		r.Existing = true
 		poll, cancel := context.WithTimeout(context.Background(), receivePoll)
 		again := caller.Await(poll, time.Until(deadline), ends)
 		cancel()
@@ -128,17 +137,17 @@ func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, e
 		return got, err
 	}
 	f := ShareFetch{
-		Group: r.Group, Holder: share.Holder{Name: rand.Text()}, MaxRecords: r.MaxRecords, MaxBytes: maxShareBytes, Wait: r.Wait, Reset: r.Reset,
-		Decompressed: true,
+		Group: r.Group, Holder: share.Holder{Name: rand.Text(), Receipts: true}, MaxRecords: r.MaxRecords, MaxBytes: maxShareBytes,
+		Wait: r.Wait, Reset: r.Reset, Existing: r.Existing, Decompressed: true,
 	}
 	for i, first := 0, mathrand.IntN(len(t.Partitions)); i < len(t.Partitions); i++ {
 		f.Partitions = append(f.Partitions, SharePartition{Ref: t.Partition((first + i) % len(t.Partitions))})
 	}
 	err = c.ShareFetch(caller, &f)
-	if errors.Is(err, fault.UnknownGroup) {
+	if errors.Is(err, fault.UnknownGroup) && !f.Existing {
 		return got, fault.New(fault.InvalidGroup, "group %.250q is not a share group: delete it, or use another name", r.Group)
 	}
-	got = Received{Holder: f.Holder.Name, Lock: f.Lock}
+	got = Received{Holder: f.Holder.Name, Lock: f.Settings.Lock, DeliveryLimit: f.Settings.DeliveryLimit, Backoff: f.Settings.Backoff.First}
 	for _, p := range f.Partitions {
 		err = cmp.Or(err, p.Err)
 		if len(p.Locked) > 0 {
@@ -148,6 +157,7 @@ func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, e
 	if len(got.Partitions) > 0 {
 		return got, nil // the next request finds the error again
 	}
+	got.Unfinished = f.Unfinished
 	return got, err
 }
 
@@ -162,6 +172,8 @@ type Receipt struct {
 type Acknowledgement struct {
 	Group    string
 	Outcomes []ReceiptOutcome
+	// Delay is [share.Acks.Delay] for all outcomes.
+	Delay *time.Duration
 	// Appends are for distinct partitions, and have no producer.
 	Appends []Batch
 }
@@ -200,7 +212,7 @@ func (a *Acknowledgement) check() error {
 	}
 	switch {
 	case len(a.Outcomes) == 0:
-		return fault.New(fault.InvalidAcknowledgement, "the request needs a receipt to accept, release, reject or renew")
+		return fault.New(fault.InvalidAcknowledgement, "the request needs a receipt to accept, release, postpone, reject or renew")
 	case len(a.Outcomes) > share.MaxQueues:
 		return fault.New(fault.TooLarge, "a request can have at most %d receipts", share.MaxQueues)
 	case len(seen) < len(a.Outcomes):
@@ -208,7 +220,7 @@ func (a *Acknowledgement) check() error {
 	case a.appendBytes() > share.MaxBatchBytes:
 		return fault.New(fault.TooLarge, "the appends of an acknowledgement can have at most %d bytes in the log", share.MaxBatchBytes)
 	case len(a.Appends) > 0 && !slices.ContainsFunc(a.Outcomes, func(o ReceiptOutcome) bool { return o.Outcome != share.Renew }):
-		return fault.New(fault.InvalidAcknowledgement, "appends need a receipt to accept, release or reject, so that they happen only once")
+		return fault.New(fault.InvalidAcknowledgement, "appends need a receipt to accept, release, postpone or reject, so that they happen only once")
 	}
 	return nil
 }
@@ -260,6 +272,7 @@ func (c *Coordinator) checkAcknowledgement(caller *broker.Caller, a *Acknowledge
 	r := &share.AckRequest{Group: a.Group, Atomic: true}
 	for _, o := range a.Outcomes {
 		acks := share.Acks{Partition: o.Partition, Holder: o.Holder, List: []share.Ack{{First: o.Offset, End: o.Offset + 1, Outcome: o.Outcome}}}
+		acks.Delay = a.Delay
 		if c.deleted(o.Partition) {
 			acks.Err = fault.NotLocked
 		} else if _, err := caller.Resolve(wire.RightRead, new(broker.Numbered(o.Partition))); err != nil {

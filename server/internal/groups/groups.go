@@ -167,6 +167,8 @@ type Config struct {
 	Retention time.Duration
 	// Locks is [share.Config.Locks].
 	Locks *share.Locks
+	// Dropped is [share.Config.Dropped].
+	Dropped func([]share.Drop)
 }
 
 // Machine has all groups. It implements [statelog.Machine].
@@ -197,7 +199,10 @@ func New(c Config) *Machine {
 		config: c, groups: map[string]*group{}, unconfirmed: map[string][]*expectedMember{}, offsets: map[string]*groupOffsets{},
 		settings: map[string]ownSettings{}, unrestored: map[string]savedGroup{}, unrestoredConsumers: map[string]savedConsumers{},
 	}
-	m.Shares = share.New(share.Config{Members: c.Members, Queues: c.Offsets, Settings: m.shareSettings, CheckName: m.checkShareName, Locks: c.Locks})
+	m.Shares = share.New(share.Config{
+		Members: c.Members, Queues: c.Offsets, Settings: m.shareSettings, CheckName: m.checkShareName, Locks: c.Locks,
+		Clocks: m.Clocks, Dropped: c.Dropped,
+	})
 	return m
 }
 

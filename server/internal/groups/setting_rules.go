@@ -29,7 +29,7 @@ type settingRule struct {
 	want  string
 }
 
-// The names and the defaults are Kafka's.
+// The names and the defaults are Kafka's, except for the backoff, which Kafka does not have.
 var (
 	heartbeatInterval = millisRule("consumer.heartbeat.interval.ms", 5*time.Second, minHeartbeat, maxSession,
 		"The time between two heartbeats of a member with the consumer protocol.")
@@ -56,13 +56,17 @@ var (
 		"A share group delivers no new records of a partition while this many wait for their outcome.")
 	lockDuration = millisRule("share.record.lock.duration.ms", 30*time.Second, minSession, 12*time.Hour,
 		"A share group delivers a record again if its consumer has not acknowledged it after this time.")
-	shareRenew   = booleanRule("share.renew.acknowledge.enable", true, "Whether the consumers of a share group can renew their locks.")
+	shareRenew      = booleanRule("share.renew.acknowledge.enable", true, "Whether the consumers of a share group can renew their locks.")
+	maxRetryBackoff = millisRule("share.retry.backoff.max.ms", 5*time.Minute, 0, share.MaxDelay,
+		"The delay between two deliveries of a record stops growing at this value.")
+	retryBackoff = millisRule("share.retry.backoff.ms", time.Second, 0, share.MaxDelay,
+		"The delay after a record's first failed delivery. It doubles with each failure. It applies to Kafka's clients only if the group sets it.")
 	shareSession = millisRule("share.session.timeout.ms", 45*time.Second, minSession, maxSession,
 		"A member of a share group is removed after this time without a heartbeat.")
 
 	settingRules = []*settingRule{ // sorted by name
 		heartbeatInterval, sessionTimeout, deadLetterCopy, deadLetterTopic, shareReset, deliveryLimit, shareHeartbeat, shareIsolation,
-		maxLocks, lockDuration, shareRenew, shareSession,
+		maxLocks, lockDuration, shareRenew, maxRetryBackoff, retryBackoff, shareSession,
 	}
 )
 

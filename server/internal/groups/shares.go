@@ -17,8 +17,18 @@ func (m *Machine) shareSettings(group string) share.Settings {
 		Session: s.duration(shareSession), Heartbeat: s.duration(shareHeartbeat), Lock: s.duration(lockDuration),
 		Renew: s.value(shareRenew) == "true", DeliveryLimit: s.number(deliveryLimit), MaxLocks: s.number(maxLocks),
 		Committed: s.value(shareIsolation) == "read_committed", Reset: reset,
+		Backoff:     s.backoff(),
 		DeadLetters: share.DeadLetterSettings{Topic: s.value(deadLetterTopic), Copy: s.value(deadLetterCopy) == "true", User: s.writer},
 	}
+}
+
+func (s ownSettings) backoff() share.Backoff {
+	b := share.Backoff{First: s.duration(retryBackoff), Max: s.duration(maxRetryBackoff)}
+	_, b.Members = s.values[retryBackoff]
+	if _, own := s.values[maxRetryBackoff]; own { // the default maximum must not shorten a backoff that the group has chosen
+		b.First = min(b.First, b.Max)
+	}
+	return b
 }
 
 func (m *Machine) checkShareName(group string) error {

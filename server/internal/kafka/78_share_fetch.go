@@ -69,7 +69,7 @@ func shareFetch(s *session, r *kmsg.ShareFetchRequest, a *kmsg.ShareFetchRespons
 	if concernsGroup(err) {
 		a.ErrorCode, a.ErrorMessage = codeAndText(err)
 	} else {
-		a.AcquisitionLockTimeoutMillis, a.Topics = int32(f.Lock.Milliseconds()), sharedTopics(&f, added, err)
+		a.AcquisitionLockTimeoutMillis, a.Topics = int32(f.Settings.Lock.Milliseconds()), sharedTopics(&f, added, err)
 	}
 	failed := func(p coordinator.SharePartition) bool { return p.Err != nil }
 	delivers := func(p coordinator.SharePartition) bool { return len(p.Locked) > 0 }

@@ -40,7 +40,7 @@ func shareAcknowledge(s *session, r *kmsg.ShareAcknowledgeRequest, a *kmsg.Share
 	if r.ShareSessionEpoch == closeEpoch {
 		s.endShareSession()
 	}
-	a.AcquisitionLockTimeoutMillis = int32(f.Lock.Milliseconds())
+	a.AcquisitionLockTimeoutMillis = int32(f.Settings.Lock.Milliseconds())
 	for _, t := range sharedTopics(&f, nil, nil) {
 		out := kmsg.ShareAcknowledgeResponseTopic{TopicID: t.TopicID}
 		for _, p := range t.Partitions {

@@ -11,12 +11,13 @@ import (
 // Outcome is what a holder says about a record.
 type Outcome int8
 
-// The outcomes have the numbers of Kafka's protocol.
+// The outcomes have the numbers of Kafka's protocol, which does not have Postpone.
 const (
-	Accept  Outcome = 1 + iota // the record is done
-	Release                    // the record is delivered again, unless it has reached the limit
-	Reject                     // the record is not delivered again
-	Renew                      // the lock begins again
+	Accept   Outcome = 1 + iota // the record is done
+	Release                     // the record is delivered again, unless it has reached the limit
+	Reject                      // the record is not delivered again
+	Renew                       // the lock begins again
+	Postpone                    // like Release, but the delivery does not count
 )
 
 // Ack is the outcome for the offsets from First to End, without End.
@@ -30,6 +31,8 @@ type Acks struct {
 	Partition uint32
 	Holder    string
 	List      []Ack
+	// Delay replaces the group's backoff, unless it is nil. At most MaxDelay counts.
+	Delay *time.Duration
 	// Err is why they were refused. The machine skips acknowledgements that have an error already.
 	Err error
 }
@@ -49,6 +52,7 @@ type AckRequest struct {
 
 // Acknowledge applies acknowledgements, and sets Err in each refused element.
 func (m *Machine) Acknowledge(now time.Time, r *AckRequest) (c statelog.Change) {
+	m.now = now
 	settings, refused := m.config.Settings(r.Group), false
 	for i := range r.Acks {
 		a := &r.Acks[i]
@@ -81,10 +85,12 @@ func (q *queue) check(acks *Acks, atomic bool, s *Settings) error {
 	if q == nil {
 		return fault.New(fault.NotLocked, "the group has delivered no records of this partition")
 	}
+	var ignoredUpTo uint64
+	if !atomic {
+		ignoredUpTo = q.start()
+	}
 	for _, a := range acks.List {
-		if !atomic {
-			a.First = max(a.First, q.start())
-		}
+		a.First = max(a.First, ignoredUpTo)
 		switch {
 		case a.Outcome == Renew && !s.Renew:
 			return fault.New(fault.NotLocked, "the group has share.renew.acknowledge.enable=false")
@@ -99,11 +105,14 @@ func (q *queue) acknowledge(now time.Time, acks *Acks, s *Settings) {
 	for _, a := range acks.List {
 		q.update(a.First, a.End, func(r *run) (pending bool) {
 			if a.Outcome == Renew {
-				r.lock = &lock{r.lock.holder, q.group.tickAt(now.Add(s.Lock))}
+				r.lock = &lock{holder: r.lock.holder, receipt: r.lock.receipt, until: q.group.tickAt(now.Add(s.Lock))}
 				return true
 			}
-			q.unsaved = true
-			return q.conclude(r, a.Outcome, s)
+			delay := s.Backoff.after(r)
+			if acks.Delay != nil {
+				delay = *acks.Delay
+			}
+			return q.conclude(r, a.Outcome, delay, s)
 		})
 	}
 }
@@ -159,8 +168,8 @@ func (m *Machine) Unburied() map[string]int {
 			continue
 		}
 		for _, q := range g.queues {
-			if len(q.dead) > 0 {
-				counts[name] += len(q.dead)
+			if n := q.parked.deadCount(); n > 0 {
+				counts[name] += n
 			}
 		}
 	}
@@ -171,7 +180,7 @@ func (m *Machine) Unburied() map[string]int {
 func (m *Machine) DeadLetters(name string) (letters []DeadLetter) {
 	if g := m.groups[name]; g != nil {
 		for _, q := range g.sortedQueues() {
-			letters = appendLetters(letters, q.partition, q.dead)
+			letters = appendLetters(letters, q.partition, q.deadOffsets(0, q.next))
 		}
 	}
 	return letters
@@ -191,8 +200,7 @@ func (m *Machine) bury(c *statelog.Change, name string, all []Letters) {
 		if q == nil {
 			return true
 		}
-		at, found := q.findDead(l.Offset)
-		return !found || q.dead[at] != l.Dead
+		return !slices.Contains(q.deadOffsets(l.Offset, l.Offset+1), l.Dead)
 	}
 	var changed []*queue
 	for _, letters := range all {
@@ -202,8 +210,11 @@ func (m *Machine) bury(c *statelog.Change, name string, all []Letters) {
 		}
 		for _, l := range letters.Of {
 			q := m.queue(name, l.Partition)
-			at, _ := q.findDead(l.Offset)
-			q.setDead(shrink(slices.Delete(q.dead, at, at+1)))
+			state := DeadLettered
+			if letters.Batch == nil {
+				state = dropReason(l.Rejected)
+			}
+			q.fail(l.Offset, l.Offset+1, state)
 			changed = append(changed, q)
 		}
 		if letters.Batch != nil {

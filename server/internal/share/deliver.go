@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/storage/batch"
 )
 
 // Partition is a partition with its bounds, which may be out of date.
@@ -47,6 +48,8 @@ type Delivery struct {
 	// If Examined is after the last locked offset, the offsets between them have no record.
 	Found    []Range
 	Examined uint64
+	// Start is the log start offset after the read.
+	Start uint64
 }
 
 // Complete reports whether the holder has found exactly the locked offsets. Otherwise it must call [Machine.Settle].
@@ -64,19 +67,42 @@ func Count(ranges []Range) (n int) {
 
 // Acquisition is the result of [Machine.Acquire].
 type Acquisition struct {
+	// Exists reports whether the group exists.
+	Exists     bool
 	Settings   Settings
 	Deliveries []Delivery
 	// Missing has the positions of the partitions in which the group has no queue: see [Machine.Start].
 	Missing []int
 	// Freed is set if the group exists, and there are no deliveries. It ends when offsets may have got available without an append.
 	Freed context.Context
+	// Incomplete says that partitions were skipped because the change is full. The caller must not wait, but try again.
+	Incomplete bool
+	// Unfinished is set if a holder of receipts gets no deliveries.
+	Unfinished Unfinished
 }
 
-// Acquire locks at most n offsets for a holder, in at most MaxQueues partitions and in their order. It changes no durable state. The
-// holder must not deliver a record before all changes so far are committed, and its node's leadership is confirmed.
-func (m *Machine) Acquire(now time.Time, name string, h Holder, partitions []Partition, n int) Acquisition {
+// Unfinished counts the offsets that a group cannot deliver now, but may deliver later.
+type Unfinished struct{ Locked, Delayed int }
+
+func (g *group) unfinished(partitions []Partition) (u Unfinished) {
+	for _, p := range partitions {
+		if q := g.queues[p.Number]; q != nil {
+			progress := q.progress(p.Start)
+			u.Locked += progress.Locked
+			u.Delayed += progress.Delayed
+		}
+	}
+	return u
+}
+
+// Acquire locks at most n offsets for a holder, in at most MaxQueues partitions and in their order. It adds its records to c. The
+// holder must not deliver a record before c and all earlier changes are committed, and its node's leadership is confirmed.
+func (m *Machine) Acquire(now time.Time, name string, h Holder, partitions []Partition, n int, c *statelog.Change) Acquisition {
+	m.now = now
+	size := changeSize(c)
 	a, g := Acquisition{Settings: m.config.Settings(name)}, m.groups[name]
-	taker := taker{settings: &a.Settings, lock: &lock{h, now.Add(a.Settings.Lock)}, left: n}
+	a.Exists = g != nil
+	taker := taker{settings: &a.Settings, lock: newLock(h, now.Add(a.Settings.Lock)), left: n}
 	for i := range partitions {
 		q := m.queue(name, partitions[i].Number)
 		if q == nil {
@@ -85,9 +111,15 @@ func (m *Machine) Acquire(now time.Time, name string, h Holder, partitions []Par
 		if q == nil || taker.left <= 0 || len(a.Deliveries) == MaxQueues {
 			continue
 		}
+		if size >= maxSaveBytes {
+			a.Incomplete = true
+			continue
+		}
 		if locked := taker.take(q, &partitions[i]); len(locked) > 0 {
 			a.Deliveries = append(a.Deliveries, Delivery{Position: i, Partition: q.partition, Locked: locked})
+			q.unsaved = q.unsaved || h.Receipts
 		}
+		size += q.save(c)
 	}
 	switch {
 	case g == nil:
@@ -98,8 +130,19 @@ func (m *Machine) Acquire(now time.Time, name string, h Holder, partitions []Par
 			g.freed, g.cancelFreed = context.WithCancel(context.Background())
 		}
 		a.Freed = g.freed
+		if h.Receipts {
+			a.Unfinished = g.unfinished(partitions)
+		}
 	}
 	return a
+}
+
+func changeSize(c *statelog.Change) int {
+	size := batch.Size(c.Control, 0)
+	for _, b := range c.Batches {
+		size += len(b.Body)
+	}
+	return size
 }
 
 // taker locks offsets for one request.
@@ -112,9 +155,10 @@ type taker struct {
 
 // take locks the available offsets of a queue, and then new ones.
 func (t *taker) take(q *queue, p *Partition) (locked []Range) {
-	q.update(0, p.Start, func(r *run) bool { return r.lock != nil }) // retention has removed their records
-	q.next, q.removed = max(q.next, p.Start), max(q.removed, p.Start)
+	q.expire(p.Start)
 	until := p.Until(t.settings)
+	undelivered := until - min(q.next, until)
+	t.unpark(q, undelivered)
 	for i := 0; i < len(q.pending) && t.left > 0; i++ {
 		r := q.pending[i]
 		if r.lock != nil || r.first >= until {
@@ -131,7 +175,7 @@ func (t *taker) take(q *queue, p *Partition) (locked []Range) {
 		q.pending[i].lock = t.lock
 		locked = t.add(locked, &q.pending[i])
 	}
-	if n := t.room(q, until); n > 0 {
+	if n := t.room(q, undelivered); n > 0 {
 		r := run{first: q.next, end: q.next + uint64(n), lock: t.lock}
 		q.extend(r)
 		locked = t.add(locked, &r)
@@ -144,22 +188,51 @@ func (t *taker) add(locked []Range, r *run) []Range {
 	return AppendRange(locked, Range{r.first, r.end, r.failures + 1})
 }
 
-// room returns how many new offsets before until the request gets.
-func (t *taker) room(q *queue, until uint64) int {
-	if t.left == 0 || q.next >= until {
+// unpark makes as many delayed and redriven offsets available as the request wants. Delayed offsets take turns with the others,
+// because a few slow jobs that are postponed again and again could otherwise keep a worker from ever getting another job.
+func (t *taker) unpark(q *queue, undelivered uint64) {
+	retries := 0
+	if q.hasDue() {
+		// Delayed offsets have their memory already, and must get through when the limits for new offsets are reached.
+		retries = min(t.left, t.settings.MaxLocks-q.count)
+		q.group.full = q.group.full || retries <= 0
+		if q.newFirst {
+			retries -= max(t.room(q, undelivered+q.parked.offsets[redriven]), 0)
+		}
+	}
+	before := q.count
+	q.unpark(delayed, retries)
+	q.newFirst = q.count > before
+	stillWanted := t.left - (q.count - before)
+	q.unpark(redriven, min(stillWanted, t.room(q, q.parked.offsets[redriven])))
+}
+
+// room returns how many of the offered new or redriven offsets the request gets.
+func (t *taker) room(q *queue, offered uint64) int {
+	if t.left == 0 || offered == 0 {
 		return 0
 	}
 	g := q.group
-	n := min(int(min(uint64(t.left), until-q.next)), t.settings.MaxLocks-q.count, MaxLocks-len(q.dead), maxPending-g.offsets)
-	// The owner must have room to pay for the offsets of all queues a second time. That room stays for commits and new groups.
-	for n > 0 && !g.machine.config.Queues.HasRoom(g.owner, int64(g.machine.offsets+2*n)*offsetMemory) {
+	n := int(min(uint64(t.left), offered))
+	n = min(n, t.settings.MaxLocks-q.count, maxPending-g.offsets)
+	n = min(n, MaxLocks-q.parked.deadCount(), maxDelayed-int(q.parked.offsets[delayed]))
+	for n > 0 && !g.hasMemoryFor(n) {
 		n /= 2
 	}
 	g.full = g.full || n <= 0
 	return n
 }
 
-// Settle marks the locked offsets without a record as done. It frees the locked offsets that the holder has not examined, and does not
+// hasMemoryFor reports whether the group can have n more pending offsets.
+func (g *group) hasMemoryFor(n int) bool {
+	if g.offsets+n <= minPending {
+		return true
+	}
+	// The owner must have room to pay for the offsets of all queues a second time. That room stays for commits and new groups.
+	return g.machine.config.Queues.HasRoom(g.owner, int64(g.machine.offsets+2*n)*offsetMemory)
+}
+
+// Settle marks the locked offsets without a record as done or expired. It frees the locked offsets that the holder has not examined, and does not
 // count their delivery. It leaves the locks of other holders alone.
 func (m *Machine) Settle(name string, h Holder, deliveries []Delivery) (c statelog.Change) {
 	for i := range deliveries {
@@ -174,10 +247,16 @@ func (m *Machine) Settle(name string, h Holder, deliveries []Delivery) (c statel
 
 func (q *queue) settle(h Holder, d *Delivery) {
 	held := func(r *run) bool { return r.lock != nil && r.lock.holder == h }
+	q.expire(d.Start) // also splits the runs there
 	drop := func(r *run) (pending bool) {
-		pending = r.lock != nil && !held(r)
-		q.unsaved = q.unsaved || !pending
-		return pending
+		if r.lock != nil && !held(r) {
+			return true
+		}
+		if r.first < d.Start || r.retry {
+			q.fail(r.first, r.end, Expired)
+		}
+		q.unsaved = true
+		return false
 	}
 	found, end := d.Found, uint64(0)
 	for _, locked := range d.Locked {
@@ -189,8 +268,7 @@ func (q *queue) settle(h Holder, d *Delivery) {
 		q.update(first, min(locked.End, d.Examined), drop)
 		q.update(max(first, d.Examined), locked.End, func(r *run) bool {
 			if held(r) {
-				r.lock = nil
-				q.group.wake()
+				q.unlock(r)
 			}
 			return true
 		})

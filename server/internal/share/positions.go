@@ -28,7 +28,7 @@ func MaxMoves(name string) int {
 	return max(MaxQueues, MaxBatchBytes/(recordsPerQueue*(len(name)+bytesBesidesName)))
 }
 
-// Move is like Start, and also moves the queues that the group has. These forget their pending and dead offsets. The error is of kind
+// Move is like Start, and also moves the queues that the group has. These forget their backlog. The error is of kind
 // GroupNotEmpty if the group has members or locks.
 func (m *Machine) Move(now time.Time, name, owner string, positions []Position) (statelog.Change, error) {
 	if err := m.groups[name].checkUnused(); err != nil {
@@ -58,11 +58,21 @@ func (m *Machine) place(now time.Time, name, owner string, positions []Position,
 		} else if !move {
 			continue
 		}
-		q.clear()
+		q.clearFor(p.Offset)
 		q.next, q.width, q.unsaved = p.Offset, p.Width, true
 		q.save(&c)
 	}
 	return c, nil
+}
+
+// clearFor prepares a queue to continue at an offset. The failed jobs before that offset stay listed, because they will not come again.
+func (q *queue) clearFor(offset uint64) {
+	q.clearPending()
+	for _, s := range q.parked.find(0, offset, State.dead) {
+		q.fail(s.first, s.end, dropReason(s.state == deadRejected))
+	}
+	q.parkAll(q.parked.find(0, math.MaxUint64, State.inBacklog), unparked)
+	q.parkAll(q.parked.find(offset, math.MaxUint64, State.failed), unparked)
 }
 
 // checkUnused returns an error if a group, which may be nil, has members or locks.
@@ -142,9 +152,11 @@ type Progress struct {
 	Partition uint32
 	// Start is the first offset that is not done, and Next the first one that was never delivered.
 	Start, Next uint64
-	// Pending is the number of offsets before Next that wait for a delivery or its outcome. Locked of them have a lock. Dead counts the
-	// offsets that wait for their dead letters.
-	Pending, Locked, Dead int
+	// Pending is the number of offsets before Next that wait for a delivery or its outcome. Locked of them have a lock, and Delayed
+	// of them wait for a retry. Dead counts the offsets that wait for their dead letters.
+	Pending, Locked, Delayed, Dead int
+	// Dropped counts the offsets that were dropped, and neither redriven nor forgotten since.
+	Dropped uint64
 }
 
 // Backlog returns the number of offsets before until that are not done. Some may have no record.
@@ -152,7 +164,7 @@ func (p *Progress) Backlog(until uint64) uint64 {
 	return uint64(p.Pending+p.Dead) + until - min(p.Next, until)
 }
 
-// Progress describes a queue of a group, if it exists. start is the start of the partition: only locked and dead offsets count before it.
+// Progress describes a queue of a group, if it exists. start is the start of the partition: only locked and parked offsets count before it.
 func (m *Machine) Progress(name string, partition uint32, start uint64) (p Progress, exists bool) {
 	q := m.queue(name, partition)
 	if q == nil {
@@ -162,7 +174,7 @@ func (m *Machine) Progress(name string, partition uint32, start uint64) (p Progr
 }
 
 func (q *queue) progress(start uint64) Progress {
-	p := Progress{Partition: q.partition, Start: max(q.next, start), Next: max(q.next, start), Dead: len(q.dead)}
+	p := Progress{Partition: q.partition, Start: max(q.next, start), Next: max(q.next, start), Dead: q.parked.deadCount(), Dropped: q.droppedCount()}
 	for _, r := range q.pending {
 		if r.lock != nil {
 			p.Locked += r.length()
@@ -173,9 +185,9 @@ func (q *queue) progress(start uint64) Progress {
 			p.Start, p.Pending = min(p.Start, r.first), p.Pending+r.length()
 		}
 	}
-	if len(q.dead) > 0 {
-		p.Start = min(p.Start, q.dead[0].Offset)
-	}
+	p.Delayed = int(q.parked.offsets[delayed])
+	p.Pending += p.Delayed + int(q.parked.offsets[redriven])
+	p.Start = min(p.Start, q.parked.firstInBacklog())
 	return p
 }
 

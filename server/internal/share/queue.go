@@ -2,28 +2,35 @@ package share
 
 import (
 	"cmp"
+	"crypto/sha256"
+	"encoding/binary"
 	"slices"
 	"time"
 )
 
-// queue is the progress of a group in a partition. An offset below next is done, unless it is pending or dead.
+// queue is the progress of a group in a partition. An offset below next is done, unless it is pending or parked.
 type queue struct {
 	group     *group
 	partition uint32
 	width     int32 // number of partitions that the topic had when the queue began
 	next      uint64
-	removed   uint64 // the highest start of the partition that a request has seen
-	pending   []run  // sorted
-	count     int    // of the offsets in pending
-	dead      []Dead // sorted
+	pending   []run // sorted
+	count     int   // of the offsets in pending
+	parked    parking
+	unlisted  unlistedCounts
 
-	unsaved, deadUnsaved bool // its records are out of date
+	expiredUpTo uint64 // the log start offset at the last search for expired parked offsets
+	drops       []Drop // since the last save
+	unsaved     bool   // its record is out of date
+	newFirst    bool   // the last request has got delayed offsets, so the next one prefers others
+	awaitsTick  bool   // it is in Machine.unsaved
 }
 
 // run has consecutive pending offsets, at least one.
 type run struct {
 	first, end uint64
 	failures   int   // deliveries that have ended
+	retry      bool  // the offsets were delivered before, so they are jobs and no gap
 	lock       *lock // nil: the offsets are available. A lock never changes, so runs can share it
 }
 
@@ -32,6 +39,42 @@ func (r *run) length() int { return int(r.end - r.first) }
 type lock struct {
 	holder Holder
 	until  time.Time
+	// receipt is the digest of the holder's name if the holder has receipts, or else 0. It is all that the queue's record has of a lock.
+	receipt uint64
+	// restored says that the lock comes from a former leader, and has not been renewed since.
+	restored bool
+}
+
+func newLock(h Holder, until time.Time) *lock {
+	l := &lock{holder: h, until: until}
+	if h.Receipts {
+		l.receipt = digestOf(h.Name)
+	}
+	return l
+}
+
+// digestOf returns a short form of a holder's name. It is never 0.
+func digestOf(name string) uint64 {
+	sum := sha256.Sum256([]byte(name))
+	return binary.BigEndian.Uint64(sum[:]) | 1
+}
+
+// digest returns l.receipt, or 0 if l is nil.
+func (l *lock) digest() uint64 {
+	if l == nil {
+		return 0
+	}
+	return l.receipt
+}
+
+func (l *lock) durable() bool { return l.digest() != 0 }
+
+// heldBy reports whether a lock, which may be nil, belongs to the holder with a name.
+func (l *lock) heldBy(name string) bool {
+	if l.durable() {
+		return l.receipt == digestOf(name)
+	}
+	return l != nil && l.holder.Name == name
 }
 
 // Holder is the consumer that has a lock.
@@ -40,6 +83,8 @@ type Holder struct {
 	Name string
 	// Session tells the share sessions of a member apart.
 	Session uint64
+	// Receipts says that the holder is no member, so its locks survive a change of leader.
+	Receipts bool
 }
 
 // Dead is an offset that waits for its dead letter.
@@ -59,20 +104,21 @@ func (g *group) addQueue(partition uint32) *queue {
 
 // remove undoes addQueue.
 func (q *queue) remove() {
-	q.clear()
+	q.clearPending()
+	for _, s := range q.parked.spans {
+		q.countSpan(s, -1)
+	}
 	delete(q.group.queues, q.partition)
 	q.group.machine.config.Queues.Add(q.group.owner, -queueMemory)
 }
 
-// clear forgets the pending and dead offsets.
-func (q *queue) clear() {
+func (q *queue) clearPending() {
 	q.group.addOffsets(-q.count)
 	q.pending, q.count = nil, 0
-	q.setDead(nil)
 	q.group.wake()
 }
 
-// addOffsets counts further pending or dead offsets, whatever the quota says. n may be negative.
+// addOffsets counts further pending, delayed or dead offsets, whatever the quota says. n may be negative.
 func (g *group) addOffsets(n int) {
 	if n == 0 {
 		return
@@ -85,27 +131,25 @@ func (g *group) addOffsets(n int) {
 	}
 }
 
-func (q *queue) setDead(dead []Dead) {
-	q.group.addOffsets(len(dead) - len(q.dead))
-	q.deadUnsaved = q.deadUnsaved || len(dead) != len(q.dead)
-	q.dead = dead
-}
-
-// start returns the first offset that is not done.
+// start returns the first offset of the backlog.
 func (q *queue) start() uint64 {
 	start := q.next
 	if len(q.pending) > 0 {
 		start = q.pending[0].first
 	}
-	if len(q.dead) > 0 {
-		start = min(start, q.dead[0].Offset)
-	}
-	return start
+	return min(start, q.parked.firstInBacklog())
 }
 
 // extend adds a run that begins at next or later.
 func (q *queue) extend(r run) {
-	q.pending, q.next, q.count = append(q.pending, r), r.end, q.count+r.length()
+	q.insert(r)
+	q.next = r.end
+}
+
+// insert adds a run of offsets that are not pending.
+func (q *queue) insert(r run) {
+	q.pending = slices.Insert(q.pending, q.search(r.first), r)
+	q.count += r.length()
 	q.group.addOffsets(r.length())
 }
 
@@ -160,7 +204,7 @@ func shrink[T any](s []T) []T {
 // holds reports whether a holder has locked all offsets from first to end.
 func (q *queue) holds(holder string, first, end uint64) bool {
 	for _, r := range q.pending[q.search(first):] {
-		if first >= end || r.first > first || r.lock == nil || r.lock.holder.Name != holder {
+		if first >= end || r.first > first || !r.lock.heldBy(holder) {
 			break
 		}
 		first = r.end
@@ -173,20 +217,54 @@ func (r *run) dies(o Outcome, s *Settings) bool {
 	return o == Reject || o == Release && r.failures+1 >= s.DeliveryLimit
 }
 
-// conclude ends the delivery of a locked run with any outcome but Renew, and reports whether the run stays pending.
-func (q *queue) conclude(r *run, o Outcome, s *Settings) (pending bool) {
-	switch {
-	case o == Accept:
+// unlock makes a locked run available, and does not count its delivery.
+func (q *queue) unlock(r *run) {
+	q.unsaved = q.unsaved || r.lock.durable()
+	r.lock = nil
+	q.group.wake()
+}
+
+// conclude ends the delivery of a locked run with any outcome but Renew, and reports whether the run stays pending. If the run is to
+// be delivered again, that happens after the delay.
+func (q *queue) conclude(r *run, o Outcome, delay time.Duration, s *Settings) (pending bool) {
+	q.unsaved = true
+	if o == Accept {
 		return false
-	case !r.dies(o, s):
-		r.failures, r.lock = r.failures+1, nil
-		q.group.wake()
-		return true
-	case s.DeadLetters.Topic != "":
-		at, _ := q.findDead(r.first)
-		q.setDead(slices.Insert(q.dead, at, r.deadOffsets(r.first, r.end, o)...))
 	}
+	if r.dies(o, s) {
+		q.giveUp(r, o, s)
+		return false
+	}
+	if o == Release {
+		r.failures++
+	}
+	if delay == 0 {
+		r.retry = true
+		q.unlock(r)
+		return true
+	}
+	q.park(span{first: r.first, end: r.end, state: delayed, failures: int32(r.failures), due: q.group.machine.uptime() + min(delay, MaxDelay)})
 	return false
+}
+
+// giveUp parks a run whose last delivery has failed.
+func (q *queue) giveUp(r *run, o Outcome, s *Settings) {
+	if s.DeadLetters.Topic == "" {
+		q.fail(r.first, r.end, dropReason(o == Reject))
+		return
+	}
+	state := deadExhausted
+	if o == Reject {
+		state = deadRejected
+	}
+	q.park(span{first: r.first, end: r.end, state: state, failures: int32(r.failures + 1)})
+}
+
+func dropReason(rejected bool) State {
+	if rejected {
+		return Rejected
+	}
+	return Exhausted
 }
 
 // deadOffsets returns the run's offsets from first to end, with the reason and the count for their dead letters.
@@ -197,6 +275,12 @@ func (r *run) deadOffsets(first, end uint64, o Outcome) (dead []Dead) {
 	return dead
 }
 
-func (q *queue) findDead(offset uint64) (at int, found bool) {
-	return slices.BinarySearchFunc(q.dead, offset, func(d Dead, offset uint64) int { return cmp.Compare(d.Offset, offset) })
+// deadOffsets returns the dead offsets from first to end.
+func (q *queue) deadOffsets(first, end uint64) (dead []Dead) {
+	for _, s := range q.parked.find(first, end, State.dead) {
+		for offset := s.first; offset < s.end; offset++ {
+			dead = append(dead, Dead{offset, int(s.failures), s.state == deadRejected})
+		}
+	}
+	return dead
 }

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kbin"
 
@@ -14,11 +15,13 @@ import (
 // This file writes and reads the records that FORMAT.md describes.
 
 const (
-	// KeyPrefix is the first byte of each key. The second one is queueKind or deadKind.
-	KeyPrefix           = 'q'
-	queueKind, deadKind = 'p', 'd'
+	// KeyPrefix is the first byte of each key. The second one is queueKind or snapshotKind.
+	KeyPrefix               = 'q'
+	queueKind, snapshotKind = 'p', 's'
 	// version is the first byte of each value.
-	version = 1
+	version = 2
+	// The flags of a run are the lowest bits of its status.
+	lockedFlag, retryFlag, runFlagBits = 1, 2, 2
 )
 
 func (q *queue) key(kind byte) []byte {
@@ -28,116 +31,208 @@ func (q *queue) key(kind byte) []byte {
 
 // save adds the records of the queue that are out of date to a change, and returns their length.
 func (q *queue) save(c *statelog.Change) (size int) {
-	if q.group.queues[q.partition] != q {
+	if !q.unsaved || q.group.queues[q.partition] != q {
 		return 0
 	}
 	before := len(c.Control)
-	if q.unsaved {
-		c.Control = append(c.Control, batch.Record{Key: q.key(queueKind), Value: q.encode()})
+	c.Control = append(c.Control, batch.Record{Key: q.key(queueKind), Value: q.encode()})
+	if q.parked.staleSnapshot {
+		c.Control = append(c.Control, batch.Record{Key: q.key(snapshotKind), Value: q.encodeSnapshot()})
 	}
-	if q.deadUnsaved {
-		c.Control = append(c.Control, batch.Record{Key: q.key(deadKind), Value: q.encodeDead()})
-	}
-	q.unsaved, q.deadUnsaved = false, false
+	q.unsaved = false
+	q.parked.staleSnapshot = false
+	q.reportDrops(c)
 	return batch.Size(c.Control[before:], 0)
 }
 
-func (q *queue) deleteRecords(c *statelog.Change) {
-	c.Control = append(c.Control, batch.Record{Key: q.key(queueKind)}, batch.Record{Key: q.key(deadKind)})
+// saveLater makes a tick save the queue, if its record is out of date.
+func (q *queue) saveLater() {
+	if q.unsaved && !q.awaitsTick {
+		q.awaitsTick = true
+		q.group.machine.unsaved = append(q.group.machine.unsaved, q)
+	}
 }
 
-// header returns the beginning of both values.
-func (q *queue) header(room int) []byte {
-	return kbin.AppendString(append(make([]byte, 0, 3+len(q.group.owner)+room), version), q.group.owner)
+// reportDrops passes the queue's drops to [Config.Dropped] when a change is committed.
+func (q *queue) reportDrops(c *statelog.Change) {
+	drops, report := q.drops, q.group.machine.config.Dropped
+	q.drops = nil
+	if len(drops) == 0 || report == nil {
+		return
+	}
+	c.Answers = append(c.Answers, func(err error) {
+		if err == nil {
+			report(drops)
+		}
+	})
+}
+
+func (q *queue) deleteRecords(c *statelog.Change) {
+	c.Control = append(c.Control, batch.Record{Key: q.key(queueKind)}, batch.Record{Key: q.key(snapshotKind)})
+}
+
+func appendNumbers(b []byte, numbers ...uint64) []byte {
+	for _, n := range numbers {
+		b = binary.AppendUvarint(b, n)
+	}
+	return b
 }
 
 func (q *queue) encode() []byte {
-	b := binary.AppendUvarint(binary.AppendUvarint(q.header(16+3*len(q.pending)), uint64(q.width)), q.next)
+	b := append(make([]byte, 0, 32+len(q.group.owner)+3*len(q.pending)), version)
+	b = kbin.AppendString(b, q.group.owner)
+	b = appendNumbers(b, uint64(q.width), q.next, q.unlisted.deadLettered, q.unlisted.dropped)
+	b = q.group.machine.appendSpans(b, q.parked.edits)
 	end := uint64(0)
 	for i := 0; i < len(q.pending); {
 		r := q.pending[i]
-		for i++; i < len(q.pending) && q.pending[i].first == r.end && q.pending[i].failures == r.failures; i++ {
+		for i++; i < len(q.pending) && r.continuesWith(&q.pending[i]); i++ {
 			r.end = q.pending[i].end
 		}
-		b = binary.AppendUvarint(binary.AppendUvarint(binary.AppendUvarint(b, r.first-end), r.end-r.first), uint64(r.failures))
+		b = appendNumbers(b, r.first-end, r.end-r.first)
+		b = appendNumbers(b, r.status())
+		if r.lock.durable() {
+			b = binary.BigEndian.AppendUint64(b, r.lock.receipt)
+		}
 		end = r.end
 	}
 	return b
 }
 
-// encodeDead returns nil without dead offsets.
-func (q *queue) encodeDead() []byte {
-	if len(q.dead) == 0 {
+// status returns the failures and the flags of a run as one number.
+func (r *run) status() uint64 {
+	status := uint64(r.failures) << runFlagBits
+	if r.lock.durable() {
+		status |= lockedFlag
+	}
+	if r.retry {
+		status |= retryFlag
+	}
+	return status
+}
+
+// continuesWith reports whether two runs are one in the record.
+func (r *run) continuesWith(next *run) bool {
+	return next.first == r.end && next.status() == r.status() && next.lock.digest() == r.lock.digest()
+}
+
+// encodeSnapshot returns nil without parked offsets.
+func (q *queue) encodeSnapshot() []byte {
+	if len(q.parked.spans) == 0 {
 		return nil
 	}
-	b, end := q.header(3*len(q.dead)), uint64(0)
-	for _, d := range q.dead {
-		b = kbin.AppendBool(binary.AppendUvarint(binary.AppendUvarint(b, d.Offset-end), uint64(d.Deliveries)), d.Rejected)
-		end = d.Offset + 1
+	return q.group.machine.appendSpans([]byte{version}, q.parked.spans)
+}
+
+// appendSpans encodes a list of spans, which need not be sorted.
+func (m *Machine) appendSpans(b []byte, spans []span) []byte {
+	b = appendNumbers(b, uint64(len(spans)))
+	if len(spans) == 0 {
+		return b
+	}
+	_, savedAt := m.config.Clocks(m.now)
+	b = appendNumbers(b, uint64(savedAt))
+	end := uint64(0)
+	for _, s := range spans {
+		b = kbin.AppendVarlong(b, int64(s.first-end))
+		b = appendNumbers(b, s.length(), uint64(s.state))
+		if s.state.hasFailures() {
+			b = appendNumbers(b, uint64(s.failures))
+		}
+		if s.state == delayed {
+			remaining := max(s.due-m.uptime(), 0)
+			b = appendNumbers(b, uint64((remaining+time.Millisecond-1)/time.Millisecond))
+		}
+		end = s.end
 	}
 	return b
+}
+
+// recordKey is the decoded key of a record.
+type recordKey struct {
+	kind      byte
+	group     string
+	partition uint32
+}
+
+// savedSpans is a decoded list of spans. Their due times count from savedAt, which is in Unix milliseconds.
+type savedSpans struct {
+	savedAt int64
+	spans   []span
 }
 
 // Apply applies a record whose key begins with KeyPrefix. The machine changes its queues itself, so it needs their records only during a
 // load. A malformed record is an error, because any guess could lose records or undo an acceptance.
 func (m *Machine) Apply(r *batch.Record) error {
-	if m.loaded {
+	if m.loading == nil {
 		return nil
 	}
-	key := kbin.Reader{Src: r.Key}
-	kind, name, partition := byte(key.Int16()), key.String(), key.Uint32()
-	if !key.Ok() || kind != queueKind && kind != deadKind || !m.load(kind, name, partition, r.Value) {
-		return fmt.Errorf("the record of the share group %q for partition number %d is malformed", name, partition)
+	b := kbin.Reader{Src: r.Key}
+	key := recordKey{byte(b.Int16()), b.String(), b.Uint32()}
+	known := b.Ok() && (key.kind == queueKind || key.kind == snapshotKind)
+	if !known || !m.load(key, r.Value) {
+		return fmt.Errorf("the record of the share group %q for partition number %d is malformed", key.group, key.partition)
 	}
 	return nil
 }
 
 // load reports whether the value is well-formed. After compaction, either record of a queue can come first.
-func (m *Machine) load(kind byte, name string, partition uint32, value []byte) bool {
-	g, q := m.groups[name], m.queue(name, partition)
+func (m *Machine) load(key recordKey, value []byte) bool {
 	if value == nil {
-		q.unload(kind)
+		m.unload(key)
 		return true
 	}
 	b := decoder{Reader: kbin.Reader{Src: value}}
-	known, owner := b.Int8() == version, b.String()
+	if b.Int8() != version {
+		return false
+	}
+	if key.kind == snapshotKind {
+		m.loading[key] = b.spans()
+		return b.Ok()
+	}
+	owner := b.String()
+	g := m.groups[key.group]
 	if g == nil {
-		g = m.addGroup(name, owner)
+		g = m.addGroup(key.group, owner)
 	}
+	q := g.queues[key.partition]
 	if q == nil {
-		q = g.addQueue(partition)
+		q = g.addQueue(key.partition)
 	}
-	if kind == queueKind {
-		q.decode(&b)
-	} else {
-		q.decodeDead(&b)
-	}
-	q.deadUnsaved = false
-	return known && b.Ok()
+	m.loading[key] = q.decode(&b)
+	return b.Ok()
 }
 
-// unload applies a tombstone to a queue, which may be nil.
-func (q *queue) unload(kind byte) {
-	switch {
-	case q == nil:
-	case kind == deadKind:
-		q.setDead(nil)
-		q.deadUnsaved = false
-	default:
-		q.remove()
-		if len(q.group.queues) == 0 {
-			q.group.end()
-		}
+// unload applies a tombstone.
+func (m *Machine) unload(key recordKey) {
+	delete(m.loading, key)
+	q := m.queue(key.group, key.partition)
+	if q == nil || key.kind != queueKind {
+		return
+	}
+	q.remove()
+	if len(q.group.queues) == 0 {
+		q.group.end()
 	}
 }
 
-func (q *queue) decode(b *decoder) {
-	q.group.addOffsets(-q.count)
-	q.pending, q.count, q.next, q.width = nil, 0, 0, int32(b.number(math.MaxInt32))
+// decode reads the queue's record after its owner, and returns the edits of the parked offsets.
+func (q *queue) decode(b *decoder) savedSpans {
+	q.clearPending()
+	q.next = 0
+	q.width = int32(b.number(math.MaxInt32))
 	next := b.number(math.MaxInt64)
+	q.unlisted = unlistedCounts{b.number(math.MaxUint64), b.number(math.MaxUint64)}
+	edits := b.spans()
 	for b.more() {
-		first := q.next + b.number(next-q.next)
-		r := run{first: first, end: first + b.number(min(next-first, uint64(maxPending-q.count))), failures: int(b.number(math.MaxInt16))}
+		r := run{first: q.next + b.number(next-q.next)}
+		r.end = r.first + b.number(min(next-r.first, uint64(maxPending-q.count)))
+		status := b.number(math.MaxInt16 << runFlagBits)
+		r.failures = int(status >> runFlagBits)
+		r.retry = status&retryFlag != 0
+		if status&lockedFlag != 0 {
+			r.lock = &lock{holder: Holder{Receipts: true}, receipt: uint64(b.Int64()), restored: true}
+		}
 		if r.first == r.end {
 			b.fail()
 			break
@@ -145,15 +240,77 @@ func (q *queue) decode(b *decoder) {
 		q.extend(r)
 	}
 	q.next = next
+	return edits
 }
 
-func (q *queue) decodeDead(b *decoder) {
-	var dead []Dead
-	for end := uint64(0); b.more(); {
-		d := Dead{end + b.number(math.MaxInt64-min(end, math.MaxInt64)), int(b.number(math.MaxInt16)), b.Bool()}
-		dead, end = append(dead, d), d.Offset+1
+func (b *decoder) spans() (saved savedSpans) {
+	count := b.number(uint64(len(b.Src)))
+	if count == 0 {
+		return saved
 	}
-	q.setDead(dead)
+	saved.savedAt = int64(b.number(math.MaxInt64))
+	end := uint64(0)
+	for range count {
+		s := span{first: min(end+uint64(b.Varlong()), math.MaxInt64)}
+		s.end = s.first + b.number(math.MaxInt64-s.first)
+		s.state = State(b.number(uint64(stateCount - 1)))
+		if s.state.hasFailures() {
+			s.failures = int32(b.number(math.MaxInt16))
+		}
+		if s.state == delayed {
+			s.due = time.Duration(b.number(uint64(MaxDelay.Milliseconds()))) * time.Millisecond
+		}
+		tooLong := s.state.hasFailures() && s.length() > maxPending
+		if s.length() == 0 || tooLong {
+			b.fail()
+			break
+		}
+		saved.spans = append(saved.spans, s)
+		end = s.end
+	}
+	return saved
+}
+
+// finishLoad parks the loaded spans, and starts the time of the delays and of the restored locks.
+func (m *Machine) finishLoad() {
+	m.loadedAt = m.now
+	for name, g := range m.groups {
+		until := m.now.Add(g.settings().Lock)
+		for number, q := range g.queues {
+			q.restoreSpans(m.loading[recordKey{snapshotKind, name, number}])
+			q.parked.edits = q.restoreSpans(m.loading[recordKey{queueKind, name, number}])
+			q.resolveOverlaps()
+			for _, r := range q.pending {
+				if r.lock != nil {
+					r.lock.until = until
+				}
+			}
+		}
+	}
+	m.loading = nil
+}
+
+// resolveOverlaps unparks the offsets that are pending or new. There are none, unless a salvage has removed one of the queue's records.
+// Delivering such a job again is better than losing it.
+func (q *queue) resolveOverlaps() {
+	anyState := func(State) bool { return true }
+	q.parkAll(q.parked.find(q.next, math.MaxUint64, anyState), unparked)
+	for _, r := range q.pending {
+		q.parkAll(q.parked.find(r.first, r.end, anyState), unparked)
+	}
+}
+
+// restoreSpans parks loaded spans, and returns them. It shortens their delays by the time that has surely passed since they were saved.
+func (q *queue) restoreSpans(saved savedSpans) []span {
+	m := q.group.machine
+	earliest, _ := m.config.Clocks(m.now)
+	passedMillis := min(max(earliest-saved.savedAt, 0), MaxDelay.Milliseconds())
+	for i := range saved.spans {
+		s := &saved.spans[i]
+		s.due = max(s.due-time.Duration(passedMillis)*time.Millisecond, 0)
+		q.setSpan(*s)
+	}
+	return saved.spans
 }
 
 // decoder reads a value. After an error, it returns zeros.

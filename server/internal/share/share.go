@@ -21,13 +21,22 @@ const (
 	// Together with maxPending, they ensure that a change fits into an entry.
 	MaxQueues     = 1000
 	MaxBatchBytes = 5 << 20
-	// maxPending is the number of pending and dead offsets at which a group delivers no new ones.
-	maxPending = 100_000
-	// maxTickBytes is the length of the records at which a tick leaves further queues to the next one.
-	maxTickBytes = 1 << 20
+	// MaxDelay is the longest time for which an offset can be delayed.
+	MaxDelay = 7 * 24 * time.Hour
+	// maxDelayed is the number of delayed offsets at which a queue delivers no new ones.
+	maxDelayed = 10_000
+	// maxPending is the number of pending, delayed and dead offsets at which a group delivers no new ones. A group can have minPending of
+	// them even if other groups have used up the memory.
+	minPending, maxPending = 8, 100_000
+	// maxListed is the number of failed and redriven spans that a group keeps. Each queue can keep minListed in any case.
+	minListed, maxListed = 4, 50_000
+	// maxSaveBytes is the length of a change at which a tick or an acquisition leaves further queues to the next one.
+	maxSaveBytes = 1 << 20
 
-	// Memory, in bytes, for a group and a queue without the group's name, and for a pending or dead offset.
-	groupMemory, queueMemory, offsetMemory = 1000, 300, 120
+	// Memory, in bytes, for a group and a queue without the group's name, and for a pending, delayed or dead offset.
+	groupMemory, queueMemory, offsetMemory = 1000, 450, 120
+	// spanMemory is the memory, in bytes, for a failed or redriven span.
+	spanMemory = 80
 	// idleTime is how long a group stays that has neither members nor queues.
 	idleTime = 10 * time.Minute
 )
@@ -41,6 +50,7 @@ type Settings struct {
 	Renew bool
 	// DeliveryLimit is how often a record is delivered at most.
 	DeliveryLimit int
+	Backoff       Backoff
 	// MaxLocks is the number of pending offsets at which a queue delivers no new ones.
 	MaxLocks int
 	// Committed hides the records of open and aborted transactions.
@@ -48,6 +58,26 @@ type Settings struct {
 	// Reset says where a new queue begins.
 	Reset       Reset
 	DeadLetters DeadLetterSettings
+}
+
+// Backoff says how long an offset is delayed after a failed delivery.
+type Backoff struct {
+	// First is the delay after the first failure. Each further failure doubles the delay, up to Max.
+	First, Max time.Duration
+	// Members applies the backoff to members, too, and not only to receipts.
+	Members bool
+}
+
+// after returns the delay after the present delivery of a locked run.
+func (b Backoff) after(r *run) time.Duration {
+	if !r.lock.durable() && !b.Members {
+		return 0
+	}
+	delay := b.First
+	for i := 0; i < r.failures && delay < b.Max; i++ {
+		delay = min(2*delay, b.Max)
+	}
+	return delay
 }
 
 // Reset says where a new queue begins: at the start of its partition, at the first record that is not older than Age, or else at the end.
@@ -63,7 +93,7 @@ type DeadLetterSettings struct {
 	User  string // writes them; "": the server
 }
 
-// Config configures a [Machine]. All fields but Locks are required.
+// Config configures a [Machine]. All fields but Locks and Dropped are required.
 type Config struct {
 	// Members provides the memory for members, and Queues that for groups, queues and their offsets, in bytes.
 	Members, Queues *limit.Quota
@@ -73,21 +103,33 @@ type Config struct {
 	CheckName func(group string) error
 	// Locks must be the same for all machines of one term, and for no others.
 	Locks *Locks
+	// Clocks returns two times, in Unix milliseconds, between which now lies. If they are unknown, they are 0 and math.MaxInt64.
+	Clocks func(now time.Time) (earliest, latest int64)
+	// Dropped is called when a change that drops jobs is committed. The rules of [statelog.Change.Answers] apply.
+	Dropped func([]Drop)
 }
 
 // Machine has all share groups.
 type Machine struct {
 	config  Config
 	groups  map[string]*group
-	unsaved []*queue // for the next ticks; may have queues that were saved or deleted since
-	offsets int      // number of pending and dead ones in all groups
-	loaded  bool     // the first tick has run
+	unsaved []*queue       // for the next ticks; may have queues that were saved or deleted since
+	offsets int            // sum of group.offsets
+	listed  map[string]int // sum of group.listed for each owner
+
+	// loading has the spans of the loaded records, by their keys. The first tick applies them, and sets it to nil.
+	loading  map[recordKey]savedSpans
+	loadedAt time.Time // of the first tick
+	now      time.Time // of the last tick, acquisition or acknowledgement
 }
+
+// uptime is the monotonic clock for delays.
+func (m *Machine) uptime() time.Duration { return m.now.Sub(m.loadedAt) }
 
 // New returns a machine without groups.
 func New(c Config) *Machine {
 	c.Locks = cmp.Or(c.Locks, new(Locks))
-	return &Machine{config: c, groups: map[string]*group{}}
+	return &Machine{config: c, groups: map[string]*group{}, listed: map[string]int{}, loading: map[recordKey]savedSpans{}}
 }
 
 // group is a share group.
@@ -98,7 +140,8 @@ type group struct {
 	epoch   int32
 	members map[string]*member
 	queues  map[uint32]*queue // by the number of the partition
-	offsets int               // number of pending and dead ones
+	offsets int               // number of pending, delayed and dead ones
+	listed  int               // number of failed and redriven spans
 
 	due    time.Time // nothing expires before
 	usedAt time.Time // when it last had members, or was made
@@ -167,11 +210,12 @@ func (g *group) sortedQueues() []*queue {
 	return slices.SortedFunc(maps.Values(g.queues), func(a, b *queue) int { return cmp.Compare(a.partition, b.partition) })
 }
 
-// Tick ends locks and sessions, and adds the records of queues that have changed without a request to c. The first call follows the
+// Tick ends locks, delays and sessions, and adds the records of queues that have changed without a request to c. The first call follows the
 // loaded records, and adds none.
 func (m *Machine) Tick(now time.Time, c *statelog.Change) {
-	if !m.loaded {
-		m.loaded = true
+	m.now = now
+	if m.loading != nil {
+		m.finishLoad()
 		m.inheritLocks()
 		return
 	}
@@ -186,7 +230,8 @@ func (m *Machine) Tick(now time.Time, c *statelog.Change) {
 		m.groups[name].tick(now)
 	}
 	saved := 0
-	for size := 0; saved < len(m.unsaved) && size < maxTickBytes; saved++ {
+	for size := 0; saved < len(m.unsaved) && size < maxSaveBytes; saved++ {
+		m.unsaved[saved].awaitsTick = false
 		size += m.unsaved[saved].save(c)
 	}
 	m.unsaved = slices.Delete(m.unsaved, 0, saved)
@@ -210,6 +255,11 @@ func (g *group) tick(now time.Time) {
 		}
 		return !now.Before(l.until)
 	})
+	for _, q := range g.queues {
+		if q.hasDue() {
+			g.wake()
+		}
+	}
 	if len(g.members)+len(g.queues) == 0 && now.Sub(g.usedAt) >= idleTime {
 		g.end()
 	}
@@ -222,17 +272,17 @@ func (g *group) failLocks(ended func(*lock) bool) {
 	}
 	settings := g.settings()
 	for _, q := range g.sortedQueues() {
-		changed := false
 		q.update(0, q.next, func(r *run) (pending bool) {
 			if r.lock == nil || !ended(r.lock) {
 				return true
 			}
-			changed = true
-			return q.conclude(r, Release, &settings)
+			if r.lock.restored { // the former leader may have stopped before the worker got the record
+				q.unlock(r)
+				return true
+			}
+			return q.conclude(r, Release, settings.Backoff.after(r), &settings)
 		})
-		if changed && !q.unsaved {
-			q.unsaved, g.machine.unsaved = true, append(g.machine.unsaved, q)
-		}
+		q.saveLater()
 	}
 }
 
@@ -249,7 +299,6 @@ type Locks struct{ held []heldRun }
 type heldRun struct {
 	group     string
 	partition uint32
-	removed   uint64 // as in its queue
 	run
 }
 
@@ -260,7 +309,7 @@ func (m *Machine) Close() {
 		for _, q := range g.queues {
 			for _, r := range q.pending {
 				if r.lock != nil {
-					m.config.Locks.held = append(m.config.Locks.held, heldRun{g.name, q.partition, q.removed, r})
+					m.config.Locks.held = append(m.config.Locks.held, heldRun{g.name, q.partition, r})
 				}
 			}
 		}
@@ -274,10 +323,6 @@ func (m *Machine) inheritLocks() {
 		if q == nil {
 			continue
 		}
-		q.removed = h.removed
-		if q.next < h.removed && h.end > h.removed { // the last machine has skipped removed records without saving that
-			q.next = h.removed
-		}
 		if h.end > q.next+MaxLocks { // the lock follows a change that has failed, so its records were not delivered
 			continue
 		}
@@ -285,7 +330,10 @@ func (m *Machine) inheritLocks() {
 			q.extend(run{first: q.next, end: h.end})
 		}
 		q.update(h.first, h.end, func(r *run) bool {
-			r.lock = h.lock
+			// The records decide which receipts are valid. A lock that contradicts them follows a change that has failed.
+			if r.lock.digest() == h.lock.digest() {
+				r.lock = h.lock
+			}
 			return true
 		})
 	}

@@ -27,6 +27,10 @@ type story struct {
 	memory    int64
 	partition Partition
 	log       []batch.Record
+
+	receipts    bool          // of all holders
+	uncertainty time.Duration // of the clocks
+	drops       []Drop
 }
 
 func newStory(t testing.TB, end uint64) *story {
@@ -48,6 +52,10 @@ func (s *story) load(locks *Locks) {
 	s.Machine = New(Config{
 		Members: limit.NewQuota(s.memory, new(limit.Counter)), Queues: limit.NewQuota(s.memory, new(limit.Counter)), Locks: locks,
 		Settings: func(string) Settings { return s.settings }, CheckName: func(string) error { return nil },
+		Clocks: func(now time.Time) (earliest, latest int64) {
+			return now.Add(-s.uncertainty).UnixMilli(), now.Add(s.uncertainty).UnixMilli()
+		},
+		Dropped: func(drops []Drop) { s.drops = append(s.drops, drops...) },
 	})
 	for i := range s.log {
 		require.NoError(s.t, s.Apply(&s.log[i]))
@@ -59,6 +67,9 @@ func (s *story) load(locks *Locks) {
 
 func (s *story) commit(c statelog.Change) statelog.Change {
 	s.log = append(s.log, c.Control...)
+	for _, answer := range c.Answers {
+		answer(nil)
+	}
 	return c
 }
 
@@ -70,7 +81,10 @@ func (s *story) wait(d time.Duration) {
 }
 
 func (s *story) acquire(holder string, n int) Acquisition {
-	return s.Acquire(s.now, "g", Holder{Name: holder}, []Partition{s.partition}, n)
+	var c statelog.Change
+	a := s.Acquire(s.now, "g", Holder{Name: holder, Receipts: s.receipts}, []Partition{s.partition}, n, &c)
+	s.commit(c)
+	return a
 }
 
 // take locks up to n offsets, and returns them like "0-2#1 5-6#2".
@@ -115,7 +129,7 @@ func TestLocksEnd(t *testing.T) {
 	require.ErrorIs(t, s.ack("a", Ack{0, 1, Accept}), fault.NotLocked)
 	require.Equal(t, "0-1#2 2-3#2", s.take("c", 5))
 
-	s.EndSession("g", Holder{"c", 7})
+	s.EndSession("g", Holder{Name: "c", Session: 7})
 	require.Empty(t, s.take("d", 5), "another session of the member has ended")
 	s.EndSession("g", Holder{Name: "c"})
 	s.wait(0)
@@ -187,7 +201,6 @@ func TestInheritedLocks(t *testing.T) {
 	require.Equal(t, "1-3#2 5-6#2", s.take("d", 3))
 }
 
-// No record says that a queue has followed the start of its partition.
 func TestLocksAreInheritedAfterATrim(t *testing.T) {
 	s := newStory(t, 1_000_001)
 	s.partition.Start = 1_000_000
@@ -278,8 +291,8 @@ func TestMemoryBoundsLocks(t *testing.T) {
 	s.load(nil)
 	for s.take("a", 1000) != "" {
 	}
-	require.Equal(t, 69, s.progress().Locked)
-	require.True(t, s.config.Queues.Take("o", 69*offsetMemory), "the owner has room for other groups")
+	require.Equal(t, 68, s.progress().Locked)
+	require.True(t, s.config.Queues.Take("o", 68*offsetMemory), "the owner has room for other groups")
 	require.Zero(t, s.config.Members.Taken())
 }
 
@@ -291,10 +304,11 @@ func TestLargestChangeFitsIntoAnEntry(t *testing.T) {
 	for p := range uint32(MaxQueues) {
 		q := g.addQueue(p)
 		for i := range uint64(maxPending / MaxQueues) {
-			q.extend(run{first: i << 56, end: i<<56 + 1, failures: 1000})
+			q.extend(run{first: i << 56, end: i<<56 + 1, failures: 1000, lock: &lock{receipt: 1}})
 		}
-		q.setDead([]Dead{{}})
-		q.unsaved = true
+		for i := range uint64(maxListed/MaxQueues + minListed) {
+			q.park(span{first: i<<56 + 1, end: i<<56 + 1<<20, state: Expired})
+		}
 		q.save(&c)
 	}
 	require.Less(t, len(c.Entry(0, 0, 1).Data)+batch.TableBytes(2*MaxQueues), storage.MaxEntryBytes)
@@ -348,7 +362,7 @@ func TestAgainstModel(t *testing.T) {
 			}
 			p := s.progress()
 			require.Len(t, slices.DeleteFunc(slices.Clone(model), func(m modelled) bool { return m.done }), int(p.Backlog(60)), "seed %d", seed)
-			require.EqualValues(t, p.Pending*offsetMemory+queueMemory, s.config.Queues.Taken()-groupBytes("g"), "seed %d", seed)
+			require.EqualValues(t, p.Pending*offsetMemory+s.listed["o"]*spanMemory+queueMemory, s.config.Queues.Taken()-groupBytes("g"), "seed %d", seed)
 		}
 	}
 }

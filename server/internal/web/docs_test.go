@@ -12,6 +12,7 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/share"
 	"github.com/zue-log/zue/tests/harness/reference"
 )
 
@@ -26,7 +27,9 @@ Each server has these metrics at ` + "`/metrics`, besides the usual `go_*` and `
 
 // docs/reference/metrics.md has each metric with its help text.
 func TestMetricsReferencePage(t *testing.T) {
-	st := state{limits: limit.New(limit.Plan{}), busiest: []broker.Load{{}}, letters: []coordinator.LetterBacklog{{}}}
+	st := state{limits: limit.New(limit.Plan{}), busiest: []broker.Load{{}}, letters: []coordinator.GroupCount{{}}}
+	st.dropped = []coordinator.GroupCount{{}}
+	st.dropTotals = map[share.State]uint64{share.Rejected: 0}
 	st.lags = []coordinator.Lag{{Partitions: []coordinator.PartitionLag{{Queue: &coordinator.QueueState{}}}}}
 	st.Limits, st.Refusals = []wire.LimitStatus{{}}, []wire.RefusalStatus{{}}
 	st.Bucket = &wire.BucketStatus{Uploading: true, NewestBase: 1}

@@ -13,6 +13,7 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/share"
 )
 
 // metricTopics is the number of topics with metrics of their own: the busiest ones.
@@ -92,7 +93,8 @@ type state struct {
 	// Memory in bytes.
 	requests, members, offsets int64
 	lags                       []coordinator.Lag
-	letters                    []coordinator.LetterBacklog
+	letters, dropped           []coordinator.GroupCount
+	dropTotals                 map[share.State]uint64
 	groups                     map[coordinator.GroupClass]int
 	sizes                      map[string]uint64 // of the busiest topics
 	busiest                    []broker.Load
@@ -218,6 +220,8 @@ var (
 	groupPosition  = prometheus.NewDesc("zue_group_position_records", "Sum of a group's offsets in a topic that has zue_group_lag_records; for a share group, the offsets that are done. It changes when the group makes progress.", []string{"group", "topic"}, nil)
 	queueAge       = prometheus.NewDesc("zue_queue_oldest_record_age_seconds", "Age of the oldest record that a share group has not finished, by its timestamp, or 0; only of the partitions in zue_group_partition_lag_records.", []string{"group", "topic"}, nil)
 	deadLetters    = prometheus.NewDesc("zue_queue_unwritten_dead_letters", "Records of a share group that wait for their dead letters; only for the 200 groups with the most, and not if it is 0.", []string{"group"}, nil)
+	droppedJobs    = prometheus.NewDesc("zue_queue_unresolved_dropped_records", "Records that a share group has dropped, and that were neither redriven nor forgotten since; only for the 200 groups with the most, and not if it is 0.", []string{"group"}, nil)
+	dropTotal      = prometheus.NewDesc("zue_queue_dropped_records_total", "Records that share groups have given up without a dead letter while this node has led. The reason is rejected, exhausted or expired.", []string{"reason"}, nil)
 	groupMembers   = prometheus.NewDesc("zue_group_members", "Members of a group that has zue_group_lag_records.", []string{"group"}, nil)
 	groupCount     = prometheus.NewDesc("zue_groups", "Groups of a type in a state, on the leader.", []string{"type", "state"}, nil)
 	transactionAge = prometheus.NewDesc("zue_oldest_transaction_age_seconds", "Age of the oldest open transaction on the leader, or 0. After 15 minutes, the label names it.", []string{"transactional_id"}, nil)
@@ -244,7 +248,10 @@ func (s *Server) state(showIDs bool) *state {
 	}
 	st.refused = b.RefusedBatches()
 	st.requests, _ = b.Limits.Requests.Usage()
-	st.groups, st.letters = s.o.Groups.CountGroups(), s.o.Groups.LetterBacklogs()
+	st.groups = s.o.Groups.CountGroups()
+	st.letters = coordinator.LargestCounts(s.o.Groups.UnwrittenLetters())
+	st.dropped = coordinator.LargestCounts(s.o.Groups.DroppedJobs())
+	st.dropTotals = s.o.Groups.DropTotals()
 	st.members, st.offsets = s.o.Groups.Memory()
 	return st
 }
@@ -283,6 +290,12 @@ func (c stateCollector) Collect(out chan<- prometheus.Metric) {
 	}
 	for _, l := range s.letters {
 		send(deadLetters, prometheus.GaugeValue, float64(l.Records), l.Group)
+	}
+	for _, d := range s.dropped {
+		send(droppedJobs, prometheus.GaugeValue, float64(d.Records), d.Group)
+	}
+	for reason, n := range s.dropTotals {
+		send(dropTotal, prometheus.CounterValue, float64(n), reason.String())
 	}
 	seen := map[string]bool{}
 	for _, g := range s.lags {

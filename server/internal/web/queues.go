@@ -7,6 +7,7 @@ import (
 	"math"
 	"regexp"
 	"slices"
+	"time"
 
 	"github.com/danielgtaylor/huma/v2"
 
@@ -24,12 +25,18 @@ type (
 		Limit int    `json:"limit,omitempty" nullable:"true" minimum:"1" maximum:"1000" doc:"The most records that the answer has. The default is 1."`
 		Wait  string `json:"wait,omitempty" nullable:"true" pattern:"^[0-9]{1,6}([.][0-9]{1,3})?(ms|s|m)?$" patternDescription:"a duration such as 30s or 500ms" doc:"How long to wait for the first record, such as 30s or 500ms. At most a minute counts."`
 		From  string `json:"from,omitempty" nullable:"true" enum:"start,end" doc:"Where the group begins if it has never read the topic. The default is its setting share.auto.offset.reset, which is the end unless it was changed."`
+
+		Existing bool `json:"existing,omitempty" nullable:"true" doc:"Fail with 404 instead of creating the group. Set it after the first response, so that a deleted group does not begin again."`
 	}
 
 	// received is the answer to a receive. Only the OpenAPI description uses this type: see receive.
 	received struct {
-		Deliveries []delivery `json:"deliveries" nullable:"false"`
-		LockMillis int64      `json:"lock_ms" doc:"How long the locks last."`
+		Deliveries    []delivery `json:"deliveries" nullable:"false"`
+		LockMillis    int64      `json:"lock_ms" doc:"How long the locks last."`
+		DeliveryLimit int        `json:"delivery_limit" doc:"How often the group delivers a record at most."`
+		BackoffMillis int64      `json:"backoff_ms" doc:"The group's delay after a record's first failure."`
+		Locked        int        `json:"locked,omitempty" doc:"Only without deliveries: the records of the topic that workers of the group have now."`
+		Delayed       int        `json:"delayed,omitempty" doc:"Only without deliveries: the records of the topic that wait for a retry."`
 	}
 
 	delivery struct {
@@ -39,11 +46,13 @@ type (
 	}
 
 	acknowledgement struct {
-		Accept  []receipt   `json:"accept,omitempty" doc:"Receipts of records that are done."`
-		Release []receipt   `json:"release,omitempty" doc:"Receipts of records that the group should deliver again."`
-		Reject  []receipt   `json:"reject,omitempty" doc:"Receipts of records that cannot be done. They become dead letters."`
-		Renew   []receipt   `json:"renew,omitempty" doc:"Receipts whose locks begin again."`
-		Appends []newAppend `json:"appends,omitempty" doc:"As for /v1/append, without expected_offset. They happen exactly if all receipts are valid."`
+		Accept   []receipt   `json:"accept,omitempty" doc:"Receipts of records that are done."`
+		Release  []receipt   `json:"release,omitempty" doc:"Receipts of records that the group should deliver again, after its backoff."`
+		Postpone []receipt   `json:"postpone,omitempty" doc:"Like release, but the deliveries do not count for the group's limit."`
+		Delay    *string     `json:"delay,omitempty" pattern:"^[0-9]{1,9}([.][0-9]{1,3})?(ms|s|m|h)$" doc:"Replaces the backoff for release and postpone, such as 0s, 500ms or 10m. At most 168h."`
+		Reject   []receipt   `json:"reject,omitempty" doc:"Receipts of records that cannot be done. They become dead letters."`
+		Renew    []receipt   `json:"renew,omitempty" doc:"Receipts whose locks begin again."`
+		Appends  []newAppend `json:"appends,omitempty" doc:"As for /v1/append, without expected_offset. They happen exactly if all receipts are valid."`
 	}
 
 	acknowledged struct {
@@ -62,7 +71,8 @@ func addQueues(api huma.API) {
 	op := register(api, "POST /v1/queues/{group}/receive", "receive", "Lock and get records of a share group", 200, receive)
 	op.Responses["200"].Content = map[string]*huma.MediaType{jsonType: {Schema: schemaOf[received](api.OpenAPI())}}
 	describeBody[acknowledgement](api, handle(api, "POST /v1/queues/{group}/acknowledge", "acknowledge",
-		"Accept, release, reject or renew deliveries, and append results, all or nothing", acknowledge))
+		"Accept, release, postpone, reject or renew deliveries, and append results, all or nothing", acknowledge))
+	addFailedJobs(api)
 }
 
 func receive(x *session, in *jobsOfGroup) (*struct{}, error) {
@@ -70,6 +80,7 @@ func receive(x *session, in *jobsOfGroup) (*struct{}, error) {
 		return nil, err
 	}
 	r := coordinator.Receive{Group: in.Group, Topic: in.Body.Topic, MaxRecords: max(in.Body.Limit, 1), Wait: parseWait(in.Body.Wait)}
+	r.Existing = in.Body.Existing
 	if in.Body.From != "" {
 		r.Reset = &share.Reset{Earliest: in.Body.From == "start"}
 	}
@@ -92,7 +103,11 @@ func receive(x *session, in *jobsOfGroup) (*struct{}, error) {
 			return nil, err
 		}
 	}
-	w.body = fmt.Appendf(w.buffer(), `],"lock_ms":%d}`+"\n", got.Lock.Milliseconds())
+	w.body = fmt.Appendf(w.buffer(), `],"lock_ms":%d,"delivery_limit":%d,"backoff_ms":%d`, got.Lock.Milliseconds(), got.DeliveryLimit, got.Backoff.Milliseconds())
+	if len(got.Partitions) == 0 {
+		w.body = fmt.Appendf(w.body, `,"locked":%d,"delayed":%d`, got.Unfinished.Locked, got.Unfinished.Delayed)
+	}
+	w.body = append(w.body, "}\n"...)
 	return nil, nil
 }
 
@@ -131,6 +146,9 @@ func acknowledge(x *session, in *GroupPath) (out acknowledged, err error) {
 	if a.Outcomes, err = body.outcomes(); err != nil {
 		return out, err
 	}
+	if a.Delay, err = body.delay(); err != nil {
+		return out, err
+	}
 	if slices.ContainsFunc(body.Appends, func(a newAppend) bool { return a.ExpectedOffset != nil }) {
 		return out, fault.New(fault.InvalidAcknowledgement, `the appends of an acknowledgement cannot have "expected_offset"`)
 	}
@@ -158,7 +176,8 @@ func acknowledge(x *session, in *GroupPath) (out acknowledged, err error) {
 }
 
 func (a *acknowledgement) outcomes() (all []coordinator.ReceiptOutcome, err error) {
-	for outcome, texts := range [][]receipt{share.Accept: a.Accept, share.Release: a.Release, share.Reject: a.Reject, share.Renew: a.Renew} {
+	lists := [][]receipt{share.Accept: a.Accept, share.Release: a.Release, share.Reject: a.Reject, share.Renew: a.Renew, share.Postpone: a.Postpone}
+	for outcome, texts := range lists {
 		for _, text := range texts {
 			r, err := text.parse()
 			if err != nil {
@@ -168,6 +187,26 @@ func (a *acknowledgement) outcomes() (all []coordinator.ReceiptOutcome, err erro
 		}
 	}
 	return all, nil
+}
+
+var delayPattern = regexp.MustCompile(`^[0-9]{1,9}([.][0-9]{1,3})?(ms|s|m|h)$`)
+
+// delay returns nil if the group's backoff applies.
+func (a *acknowledgement) delay() (*time.Duration, error) {
+	if a.Delay == nil {
+		return nil, nil
+	}
+	if !delayPattern.MatchString(*a.Delay) {
+		return nil, fault.New(fault.InvalidRequest, "delay %.40q: must be a number and a unit, such as 0s, 500ms, 10m or 2h", *a.Delay)
+	}
+	if len(a.Release)+len(a.Postpone) == 0 {
+		return nil, fault.New(fault.InvalidAcknowledgement, `"delay" needs a receipt to release or postpone`)
+	}
+	delay, err := time.ParseDuration(*a.Delay)
+	if err != nil || delay > share.MaxDelay {
+		return nil, fault.New(fault.InvalidAcknowledgement, "delay %s: must be at most %.0fh", *a.Delay, share.MaxDelay.Hours())
+	}
+	return &delay, nil
 }
 
 // receiptsError is a fault of kind NotLocked with the receipts.
@@ -180,7 +219,7 @@ func (e *receiptsError) Unwrap() error { return e.error }
 
 func invalidReceipts(a *coordinator.Acknowledgement, positions []int) error {
 	e := &receiptsError{error: fault.New(fault.NotLocked, "%d of %s %s not valid, so this request has changed nothing: they were used before, are for another group, "+
-		"their locks have ended, the leader has changed, or the group allows no renewals",
+		"their locks have ended, or the group allows no renewals",
 		len(positions), units.Count(len(a.Outcomes), "receipt"), units.Verb(len(positions), "is", "are"))}
 	for _, i := range positions {
 		e.receipts = append(e.receipts, receiptText(a.Outcomes[i].Receipt))

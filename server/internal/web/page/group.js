@@ -31,6 +31,8 @@ const age = (seconds) => (seconds < 0 ? "–" : duration(seconds));
 // A share group has these columns after the others. Its rows come from queueRow.
 const queueColumns = [
   numeric("Locked", "locked"),
+  numeric("Delayed", "delayed"),
+  numeric("Dropped", "dropped"),
   numeric("Unwritten dead letters", "unwritten_dead_letters"),
   numeric("Oldest record", "age", age),
 ];

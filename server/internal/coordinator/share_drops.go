@@ -1,0 +1,103 @@
+package coordinator
+
+import (
+	"maps"
+	"sync"
+	"time"
+
+	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/share"
+	"github.com/zue-log/zue/server/internal/txn"
+)
+
+const (
+	// dropInterval is the time between two searches for expired jobs, and between two reports of dropped jobs in the log.
+	dropInterval = time.Second
+	// maxDropLines is the number of lines in one report. A further line counts the remaining jobs.
+	maxDropLines = 100
+)
+
+// dropReport collects the jobs that share groups have dropped while this node has led.
+type dropReport struct {
+	mu       sync.Mutex
+	totals   map[share.State]uint64 // by reason, since the start of the server
+	unlogged []share.Drop
+	omitted  uint64 // jobs that did not fit into unlogged
+}
+
+func newDropReport() *dropReport {
+	// A counter must exist before its first event, or Prometheus misses that event.
+	return &dropReport{totals: map[share.State]uint64{share.Rejected: 0, share.Exhausted: 0, share.Expired: 0}}
+}
+
+// add runs on the node's goroutine, so it leaves the logging to logDrops.
+func (r *dropReport) add(drops []share.Drop) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, d := range drops {
+		r.totals[d.Reason] += d.Count
+		r.unlogged = share.AddDrop(r.unlogged, d)
+		if len(r.unlogged) > maxDropLines {
+			r.unlogged = r.unlogged[:maxDropLines]
+			r.omitted += d.Count
+		}
+	}
+}
+
+func (r *dropReport) takeUnlogged() (drops []share.Drop, omitted uint64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	drops, omitted = r.unlogged, r.omitted
+	r.unlogged, r.omitted = nil, 0
+	return drops, omitted
+}
+
+// DropTotals returns the number of jobs that were dropped for each reason while this node has led.
+func (c *Coordinator) DropTotals() map[share.State]uint64 {
+	c.drops.mu.Lock()
+	defer c.drops.mu.Unlock()
+	return maps.Clone(c.drops.totals)
+}
+
+// DroppedJobs is [share.Machine.Dropped], if this node leads. It checks no permissions.
+func (c *Coordinator) DroppedJobs() map[string]int {
+	return peek(c, func(m *txn.Machine, _ time.Time) map[string]int { return m.Shares.Dropped() })
+}
+
+// watchDrops finds the jobs that expire while no worker runs, and logs all dropped jobs, until the server stops.
+func (c *Coordinator) watchDrops() {
+	for limit.Sleep(c.broker.Limits.Stopping, dropInterval) == nil {
+		for _, group := range peek(c, func(m *txn.Machine, _ time.Time) []string { return m.Shares.Names() }) {
+			c.expireJobs(group)
+		}
+		c.logDrops()
+	}
+}
+
+// expireJobs drops the jobs of a group that are before the log start offsets.
+func (c *Coordinator) expireJobs(group string) {
+	_ = c.runner.Peek(func(m *txn.Machine, _ time.Time) error { // without a machine, there are no jobs
+		m.Shares.Expire(group, c.logStart)
+		return nil
+	})
+}
+
+// logStart returns the log start offset of a partition, or 0 if it was deleted.
+func (c *Coordinator) logStart(partition uint32) uint64 {
+	u, _ := c.broker.Node.Catalog().Usage(partition)
+	return u.Start
+}
+
+func (c *Coordinator) logDrops() {
+	const message = "share group dropped jobs; zue-client group failed lists them"
+	drops, omitted := c.drops.takeUnlogged()
+	system := c.broker.System()
+	for _, d := range drops {
+		topic, index, _ := system.PartitionName(d.Partition) // it is empty if the topic was just deleted
+		c.broker.Logger.Warn(message, "group", d.Group, "topic", topic, "partition", index, "reason", d.Reason.String(),
+			"jobs", d.Count, "first_offset", d.First, "last_offset", d.Last)
+	}
+	if omitted > 0 {
+		c.broker.Logger.Warn(message, "further_jobs", omitted)
+	}
+}
