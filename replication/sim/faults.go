@@ -44,6 +44,8 @@ type Stats struct {
 
 	// Share groups count records, except in the last two fields.
 	Deliveries, Acceptances, Rejections, Renewals int
+	Delays, Redrives                              int
+	RestoredReceipts                              int // acknowledged with a lock that the machine has only from the log
 	Results, DeadLetters                          int
 	Exhausted                                     int // have reached the limit of deliveries
 	Gaps, GivenBack                               int // locked offsets without a record, and locked offsets that were not examined

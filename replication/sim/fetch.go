@@ -21,8 +21,8 @@ type Queues interface {
 	StartQueues(now time.Time, group int, sources []Source) statelog.Change
 	// Acknowledge applies acknowledgements, and sets their results.
 	Acknowledge(now time.Time, r *AckRequest) statelog.Change
-	// Acquire locks at most n offsets. It also returns the sources in which the group has no queue.
-	Acquire(now time.Time, group int, h Holder, sources []Source, n int) (deliveries []Delivery, missing []Source)
+	// Acquire locks at most n offsets, and adds its records to c. It also returns the sources in which the group has no queue.
+	Acquire(now time.Time, group int, h Holder, sources []Source, n int, c *statelog.Change) (deliveries []Delivery, missing []Source)
 	// Settle ends the offsets without a record, and frees the offsets that the holder has not examined.
 	Settle(group int, h Holder, deliveries []Delivery) statelog.Change
 	// EndSession ends the locks of a holder.
@@ -33,6 +33,10 @@ type Queues interface {
 	DeadLetters(group int) []DeadLetter
 	// Bury appends dead letters, and ends their offsets.
 	Bury(group int, all []Letters) statelog.Change
+	// Failed returns the offsets that a group has given up in a source.
+	Failed(group int, s Source) []Range
+	// Redrive makes the failed offsets pending again, and returns them.
+	Redrive(group int, s Source) (statelog.Change, []Range)
 	// Drained reports whether a group has a queue without a backlog in a source.
 	Drained(group int, s Source) bool
 }
@@ -40,6 +44,7 @@ type Queues interface {
 // QueueSettings are the settings of a share group.
 type QueueSettings struct {
 	Lock                    time.Duration
+	Backoff                 time.Duration // after the first failure
 	DeliveryLimit, MaxLocks int
 	Committed               bool // it gets no records of open or aborted transactions
 	DeadLetters             bool // it writes them to OutputTopic
@@ -47,7 +52,7 @@ type QueueSettings struct {
 
 // ShareGroups has the settings of each share group. The second half replaces the first one if a disaster may have damaged the queues.
 var ShareGroups = slices.Repeat([]QueueSettings{
-	{Lock: 2 * time.Second, DeliveryLimit: 3, MaxLocks: 50, Committed: true, DeadLetters: true},
+	{Lock: 2 * time.Second, Backoff: 200 * time.Millisecond, DeliveryLimit: 3, MaxLocks: 50, Committed: true, DeadLetters: true},
 	{Lock: 5 * time.Second, DeliveryLimit: 5, MaxLocks: 200},
 }, 2)
 
@@ -70,8 +75,9 @@ func (s Source) until(group int) uint64 {
 
 // Holder is a worker in one of its sessions.
 type Holder struct {
-	Name    string
-	Session uint64
+	Name     string
+	Session  uint64
+	Receipts bool // its locks are durable, and do not end with its session
 }
 
 // Range has the offsets from First to End, without End. Deliveries counts the present delivery.
@@ -95,12 +101,13 @@ func (d *Delivery) complete() bool {
 // Outcome is what a worker says about a record.
 type Outcome int8
 
-// The outcomes have the numbers of Kafka's protocol.
+// The outcomes have the numbers of Kafka's protocol, which does not have Postpone.
 const (
 	Accept Outcome = 1 + iota
 	Release
 	Reject
 	Renew
+	Postpone
 )
 
 // Ack is the outcome for the offsets from First to End, without End.
@@ -125,6 +132,7 @@ type AckRequest struct {
 	Holder  string
 	Acks    []Acks
 	Atomic  bool
+	Delay   *time.Duration // replaces the group's backoff
 	Appends []*statelog.Batch
 	Letters []Letters
 }
@@ -156,6 +164,10 @@ type fetch struct {
 	sources    []Source
 	deliveries []Delivery
 	locks      map[job]*lock
+
+	// The time and the number of the last reservation when the request took its locks.
+	lockedAt        time.Duration
+	lastReservation int
 }
 
 func (f *fetch) serve(n *node) {
@@ -222,8 +234,8 @@ func (f *fetch) step() {
 	err := n.groups.Write(func(g Groups, now time.Time) statelog.Change {
 		change := g.Acknowledge(now, &f.AckRequest)
 		verdict := n.applyAcks(f)
-		f.deliveries, missing = g.Acquire(now, f.Group, f.holder, f.sources, f.maxRecords)
-		n.addLocks(f)
+		f.deliveries, missing = g.Acquire(now, f.Group, f.holder, f.sources, f.maxRecords, &change)
+		n.addLocks(f, verdict)
 		n.acknowledging = verdict
 		change.Answers = append(change.Answers, func(err error) {
 			if err != nil {
@@ -324,9 +336,10 @@ func (f *fetch) settle(failed error) {
 	}
 	write := func() {
 		_ = n.groups.Write(func(g Groups, _ time.Time) statelog.Change { // otherwise the locks run out
-			n.settleLocks(f)
+			n.acknowledging = n.settleLocks(f)
 			return g.Settle(f.Group, f.holder, f.deliveries)
 		})
+		n.acknowledging = nil
 		answer()
 	}
 	n.later(0, func() { // the caller may be an answer, which must not call the machine

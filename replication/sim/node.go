@@ -203,6 +203,7 @@ func (n *node) boot() {
 	}
 	if n.hasQueues() {
 		n.later(0, n.writeDeadLetters)
+		n.later(0, n.redrive)
 	}
 	n.handleReady()
 }

@@ -11,7 +11,7 @@ import (
 //   - In the end, no queue has a backlog, and each record that still exists was accepted, was rejected, or has reached the limit.
 //   - A request gets no record that was done when the request began.
 //   - Within a term, no two holders get a record with locks that overlap.
-//   - A record has at most one result or dead letter. A result is in the log exactly if its acknowledgement is.
+//   - A record has at most one result or dead letter, unless it is redriven. A result is in the log exactly if its acknowledgement is.
 //
 // The model follows the committed entries, so it also holds after a disaster.
 
@@ -31,6 +31,10 @@ type jobState struct {
 	outcome Outcome    // Accept, Reject, or 0
 	output  outputKind // "": it has none
 	doneAt  uint64     // number of the first event that has shown that the job is done; 0: none
+
+	reservations    []reservation
+	redrivenAt      uint64 // number of the event that has shown its last redrive
+	earlierAttempts int    // before that redrive
 }
 
 type outputKind string
@@ -46,10 +50,12 @@ type output struct {
 	kind outputKind
 }
 
-// verdict has the acceptances and rejections that a machine has applied for a request.
+// verdict is what a machine has decided for a request.
 type verdict struct {
 	accepted, rejected []job
 	results            bool // each accepted job has one
+	reservations       []reservation
+	redriven           []redrivenJob
 }
 
 // queueHistory is what the nodes have done for share groups, whether or not it is committed. It outlasts a disaster.
@@ -58,6 +64,7 @@ type queueHistory struct {
 	verdicts        map[string]*verdict // by the name of the first record of their change
 	outputs         map[string]output   // by name
 	attempts        map[job]int         // locks that may have counted as deliveries
+	lastReservation int                 // its number
 }
 
 func newQueueHistory() queueHistory {
@@ -83,7 +90,9 @@ func jobsIn(group int, partition uint32, ranges []Range) (jobs []job) {
 }
 
 // addLocks records the locks that a request has just got.
-func (n *node) addLocks(f *fetch) {
+func (n *node) addLocks(f *fetch, v *verdict) {
+	f.lockedAt = n.now
+	f.lastReservation = n.lastReservation
 	settings := ShareGroups[f.Group]
 	f.locks = map[job]*lock{}
 	for _, d := range f.deliveries {
@@ -98,6 +107,9 @@ func (n *node) addLocks(f *fetch) {
 			}
 			n.locks[j], f.locks[j] = append(n.locks[j], l), l
 			n.attempts[j]++
+			if f.holder.Receipts {
+				n.reserve(v, j, f.holder.Name, l.until)
+			}
 		}
 	}
 }
@@ -111,7 +123,8 @@ func (n *node) endLocks(j job, matches func(*lock) bool) {
 }
 
 // settleLocks ends the locks of a request on the offsets that its holder does not get.
-func (n *node) settleLocks(f *fetch) {
+func (n *node) settleLocks(f *fetch) *verdict {
+	v := &verdict{}
 	for _, d := range f.deliveries {
 		found := jobsIn(f.Group, d.Source.Number, d.Found)
 		for _, j := range jobsIn(f.Group, d.Source.Number, d.Locked) {
@@ -120,7 +133,11 @@ func (n *node) settleLocks(f *fetch) {
 				continue
 			}
 			n.endLocks(j, func(o *lock) bool { return o == l })
-			n.attempts[j]--
+			if f.holder.Receipts { // the lock comes back if the change fails, so the attempt may still count
+				n.reserve(v, j, f.holder.Name, 0)
+			} else {
+				n.attempts[j]--
+			}
 			if j.offset < d.Examined {
 				n.stats.Gaps++
 			} else {
@@ -128,6 +145,7 @@ func (n *node) settleLocks(f *fetch) {
 			}
 		}
 	}
+	return v
 }
 
 // deliver checks the records that a request has found, and returns them.
@@ -144,6 +162,7 @@ func (n *node) deliver(f *fetch) (got []job) {
 			n.violated("%v has two holders on node %d: %v and %v", j, n.id, l.rivals[i].holder, l.holder)
 		}
 		l.delivered = true
+		n.checkUnreserved(f, j)
 	}
 	n.stats.Deliveries += len(got)
 	return got
@@ -168,16 +187,25 @@ func (n *node) applyAcks(f *fetch) *verdict {
 	v, applied := &verdict{results: f.results}, f.applied()
 	n.stats.RefusedAcks += len(f.Acks) - len(applied.Acks)
 	own := func(l *lock) bool { return l.holder.Name == f.Holder }
-	for o := Accept; o <= Renew; o++ {
+	for o := Accept; o <= Postpone; o++ {
 		for _, j := range slices.DeleteFunc(applied.jobs(o), f.ignores) {
 			if !slices.ContainsFunc(n.locks[j], own) {
-				n.violated("node %d lets %s acknowledge %v without a lock", n.id, f.Holder, j)
+				restored := f.holder.Receipts && (n.hasReceipt(j, f.holder) || !n.modelled())
+				if !restored {
+					n.violated("node %d lets %s acknowledge %v without a lock", n.id, f.Holder, j)
+				}
+				n.stats.RestoredReceipts++
 			}
 			switch o {
 			case Accept:
 				v.accepted = append(v.accepted, j)
 			case Reject:
 				v.rejected = append(v.rejected, j)
+			case Release, Postpone:
+				n.reserve(v, j, "", n.now+f.leastDelay())
+				if f.leastDelay() > 0 {
+					n.stats.Delays++
+				}
 			case Renew:
 				n.renew(j, own)
 				continue
@@ -201,12 +229,13 @@ func (n *node) renew(j job, matches func(*lock) bool) {
 
 // checkAcknowledged checks that the log has the acknowledgements of a request that has succeeded.
 func (n *node) checkAcknowledged(f *fetch, v *verdict) {
-	for _, j := range slices.Concat(v.accepted, v.rejected) {
+	redrivenSince := func(j job) bool { return n.jobs[j].redrivenAt >= f.began }
+	for _, j := range slices.DeleteFunc(slices.Concat(v.accepted, v.rejected), redrivenSince) {
 		if n.jobs[j].outcome == 0 && n.modelled() {
 			n.violated("node %d confirms the acknowledgement of %v, which is not in the log", n.id, j)
 		}
 	}
-	for _, j := range f.applied().jobs(Accept) {
+	for _, j := range slices.DeleteFunc(f.applied().jobs(Accept), redrivenSince) {
 		n.markDone(j, n.jobs[j])
 	}
 }
@@ -224,6 +253,7 @@ func (w *world) addJobs(records []*record) {
 	var wanted []job // their results must be in the entry
 	for _, r := range records {
 		if v := w.verdicts[r.name]; v != nil {
+			w.addRetries(v)
 			w.addOutcomes(v.accepted, Accept)
 			w.addOutcomes(v.rejected, Reject)
 			w.stats.Acceptances += len(v.accepted)
@@ -280,10 +310,12 @@ func (w *world) addOutput(o output) {
 }
 
 // exhausted reports whether a job may have reached the limit of deliveries.
-func (w *world) exhausted(j job) bool { return w.attempts[j] >= ShareGroups[j.group].DeliveryLimit }
+func (w *world) exhausted(j job) bool {
+	return w.attempts[j]-w.jobs[j].earlierAttempts >= ShareGroups[j.group].DeliveryLimit
+}
 
-// checkDrained checks all records of a source in which a group has no backlog.
-func (w *world) checkDrained(group int, source Source) {
+// checkDrained checks all records of a source in which a group has no backlog. listed has its failed offsets.
+func (w *world) checkDrained(group int, source Source, listed []Range) {
 	for _, r := range w.known(source.Number).records[:source.until(group)] {
 		j := job{group, source.Number, r.offset}
 		s := w.jobs[j]
@@ -298,6 +330,10 @@ func (w *world) checkDrained(group int, source Source) {
 			w.violated("%v is lost after %d deliveries: %v", j, w.attempts[j], r)
 		case ShareGroups[group].DeadLetters:
 			w.violated("%v is done without its dead letter", j)
+		}
+		isListed := slices.ContainsFunc(listed, func(l Range) bool { return l.First <= j.offset && j.offset < l.End })
+		if s.outcome != Accept && !w.mayLack(r) && !isListed {
+			w.violated("%v is given up, but not listed as failed", j)
 		}
 		if s.outcome == 0 && w.exhausted(j) {
 			w.stats.Exhausted++

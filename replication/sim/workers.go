@@ -91,14 +91,18 @@ func (c *client) audit(g *shareGroup) {
 	c.ask(func(n *node, answer func(func())) {
 		var sources []Source
 		var drained bool
+		var failed [][]Range // for each source
 		err := n.groups.Read(func(m Groups, _ time.Time) {
 			sources = n.sources()
+			for _, s := range sources {
+				failed = append(failed, m.Failed(g.number, s))
+			}
 			drained = len(sources) > 0 && !slices.ContainsFunc(sources, func(s Source) bool { return !m.Drained(g.number, s) })
 		}, func(err error) {
 			if err == nil && drained && n.modelled() {
 				g.drained = true
-				for _, s := range sources {
-					c.checkDrained(g.number, s)
+				for i, s := range sources {
+					c.checkDrained(g.number, s, failed[i])
 				}
 			}
 			answer(c.done)
@@ -111,7 +115,7 @@ func (c *client) audit(g *shareGroup) {
 
 // restart continues with a new name, and without records.
 func (k *worker) restart() {
-	k.holder, k.held = Holder{Name: fmt.Sprint("w", k.id, ".", k.count)}, nil
+	k.holder, k.held = Holder{Name: fmt.Sprint("w", k.id, ".", k.count), Receipts: k.rng.IntN(2) == 0}, nil
 	k.next()
 }
 
@@ -138,7 +142,7 @@ func (k *worker) next() {
 // endSession begins a new session. The node may learn that the old one has ended.
 func (k *worker) endSession() {
 	n, h := k.node(), k.holder
-	if k.rng.IntN(3) == 0 {
+	if !h.Receipts && k.rng.IntN(3) == 0 {
 		n.later(k.rng.between(0, k.plan.delay), func() { n.endSession(k.group.number, h) })
 	}
 	k.holder.Session++
@@ -154,6 +158,9 @@ func (k *worker) retry() {
 func (k *worker) fetch() {
 	f := &fetch{holder: k.holder, maxRecords: 1 + k.rng.IntN(1+k.rng.IntN(40)), results: k.rng.IntN(3) == 0}
 	f.AckRequest = AckRequest{Group: k.group.number, Holder: k.holder.Name, Acks: k.decide(), Atomic: f.results}
+	if k.holder.Receipts && k.rng.IntN(3) == 0 {
+		f.Delay = new(k.rng.between(0, 3*time.Second))
+	}
 	pause := 300 * time.Millisecond
 	if k.faultsOver {
 		f.maxRecords, pause = 100, 100*time.Millisecond
@@ -191,6 +198,8 @@ func (k *worker) decide() (all []Acks) {
 			outcome = Reject
 		case k.rng.chance(10):
 			outcome = Renew
+		case k.holder.Receipts && k.rng.chance(30):
+			outcome = Postpone
 		}
 		if len(all) == 0 || all[len(all)-1].Partition != j.partition {
 			all = append(all, Acks{Partition: j.partition})

@@ -52,7 +52,7 @@ func TestConsumerProtocol(t *testing.T) {
 func TestShareGroups(t *testing.T) {
 	requireCoverage(t, "share-groups",
 		"Acceptances", "Rejections", "Renewals", "Results", "DeadLetters", "Exhausted", "Gaps", "GivenBack", "SkippedAborts",
-		"RefusedAcks", "LockedReloads", "CleanedReloads", "Recovered")
+		"RefusedAcks", "LockedReloads", "CleanedReloads", "Recovered", "Delays", "Redrives", "RestoredReceipts")
 }
 
 func TestTransactions(t *testing.T) {

@@ -4,7 +4,6 @@ package groupsim
 
 import (
 	"bytes"
-	"slices"
 	"time"
 
 	"github.com/zue-log/zue/replication/sim"
@@ -27,10 +26,10 @@ func withQueueBug(bug string) func(sim.MachineConfig) sim.Groups {
 	}
 }
 
-func hasDeadOffsets(r batch.Record) bool { return bytes.HasPrefix(r.Key, []byte("qd")) }
+func isSnapshot(r batch.Record) bool { return bytes.HasPrefix(r.Key, []byte("qs")) }
 
 func (g faultyQueues) Apply(r *batch.Record) error {
-	if g.bug == "queues not loaded" && bytes.HasPrefix(r.Key, []byte("q")) || g.bug == "dead offsets not loaded" && hasDeadOffsets(*r) {
+	if g.bug == "queues not loaded" && bytes.HasPrefix(r.Key, []byte("q")) || g.bug == "parked offsets not loaded" && isSnapshot(*r) {
 		return nil
 	}
 	return g.machine.Apply(r)
@@ -44,8 +43,12 @@ func (g faultyQueues) Tick(now time.Time) statelog.Change {
 }
 
 func (g faultyQueues) Acknowledge(now time.Time, r *sim.AckRequest) statelog.Change {
-	if g.bug == "renewal too short" {
+	if g.bug == "renewal too short" && r.Delay == nil && sim.ShareGroups[r.Group].Backoff == 0 { // an earlier time would also shorten delays
 		now = now.Add(-time.Second)
+	}
+	if g.bug == "delay ignored" {
+		defer func(delay *time.Duration) { r.Delay = delay }(r.Delay)
+		r.Delay = nil
 	}
 	change := g.machine.Acknowledge(now, r)
 	if g.bug == "acknowledgement not saved" && len(change.Batches) == 0 {
@@ -72,8 +75,30 @@ func (g faultyQueues) Settle(group int, h sim.Holder, deliveries []sim.Delivery)
 
 func (g faultyQueues) Bury(group int, all []sim.Letters) statelog.Change {
 	change := g.machine.Bury(group, all)
-	if i := slices.IndexFunc(change.Control, hasDeadOffsets); i >= 0 && g.bug == "buried offsets not saved" {
-		change.Control[i] = batch.Record{Key: append(change.Control[i].Key[:2:2], 0, 0, 0, 0, 0, 0)} // the tombstone of an unknown queue
+	if g.bug == "buried offsets not saved" {
+		spoil(&change)
 	}
 	return change
+}
+
+// spoil replaces the records of a change by tombstones of an unknown queue.
+func spoil(c *statelog.Change) {
+	for i := range c.Control {
+		c.Control[i] = batch.Record{Key: []byte{'q', 's', 0, 0, 0, 0, 0, 0}}
+	}
+}
+
+func (g faultyQueues) Acquire(now time.Time, group int, h sim.Holder, sources []sim.Source, n int, c *statelog.Change) ([]sim.Delivery, []sim.Source) {
+	if g.bug == "receipts not durable" {
+		h.Receipts = false
+	}
+	return g.machine.Acquire(now, group, h, sources, n, c)
+}
+
+func (g faultyQueues) Redrive(group int, s sim.Source) (statelog.Change, []sim.Range) {
+	change, ranges := g.machine.Redrive(group, s)
+	if g.bug == "redrive not saved" {
+		spoil(&change)
+	}
+	return change, ranges
 }

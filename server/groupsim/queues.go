@@ -26,6 +26,7 @@ func locksOf(c sim.MachineConfig) *share.Locks {
 func (g machine) configureQueue(number int, s sim.QueueSettings) {
 	changes := []groups.SettingChange{
 		{Name: "share.record.lock.duration.ms", Value: new(fmt.Sprint(s.Lock.Milliseconds()))},
+		{Name: "share.retry.backoff.ms", Value: new(fmt.Sprint(s.Backoff.Milliseconds()))},
 		{Name: "share.delivery.count.limit", Value: new(strconv.Itoa(s.DeliveryLimit))},
 		{Name: "share.partition.max.record.locks", Value: new(strconv.Itoa(s.MaxLocks))},
 	}
@@ -62,7 +63,7 @@ func ackRequest(r *sim.AckRequest) *share.AckRequest {
 		list := convert(a.List, func(a sim.Ack) share.Ack {
 			return share.Ack{First: a.First, End: a.End, Outcome: share.Outcome(a.Outcome)}
 		})
-		return share.Acks{Partition: a.Partition, Holder: r.Holder, List: list}
+		return share.Acks{Partition: a.Partition, Holder: r.Holder, List: list, Delay: r.Delay}
 	})
 	return &share.AckRequest{Group: shareGroup(r.Group), Acks: acks, Atomic: r.Atomic, Appends: r.Appends, Letters: convert(r.Letters, letters)}
 }
@@ -90,9 +91,9 @@ func (g machine) Acknowledge(now time.Time, r *sim.AckRequest) statelog.Change {
 	return change
 }
 
-func (g machine) Acquire(now time.Time, group int, h sim.Holder, sources []sim.Source, n int) ([]sim.Delivery, []sim.Source) {
+func (g machine) Acquire(now time.Time, group int, h sim.Holder, sources []sim.Source, n int, c *statelog.Change) ([]sim.Delivery, []sim.Source) {
 	partitions := convert(sources, func(s sim.Source) share.Partition { return share.Partition(s) })
-	a := g.Shares.Acquire(now, shareGroup(group), share.Holder(h), partitions, n)
+	a := g.Shares.Acquire(now, shareGroup(group), share.Holder(h), partitions, n, c)
 	deliveries := convert(a.Deliveries, func(d share.Delivery) sim.Delivery {
 		return sim.Delivery{Source: sources[d.Position], Locked: convert(d.Locked, func(r share.Range) sim.Range { return sim.Range(r) })}
 	})
@@ -126,4 +127,16 @@ func (g machine) Drained(group int, s sim.Source) bool {
 	p, exists := g.Shares.Progress(shareGroup(group), s.Number, s.Start)
 	settings := g.Shares.Settings(shareGroup(group))
 	return exists && p.Backlog((*share.Partition)(&s).Until(&settings)) == 0
+}
+
+func failedRange(f share.Failure) sim.Range { return sim.Range{First: f.First, End: f.End} }
+
+func (g machine) Failed(group int, s sim.Source) []sim.Range {
+	failures, _ := g.Shares.Failures(shareGroup(group), s.Number) // the memory suffices to list them all
+	return convert(failures, failedRange)
+}
+
+func (g machine) Redrive(group int, s sim.Source) (statelog.Change, []sim.Range) {
+	change, moved := g.Shares.Redrive(shareGroup(group), s.Number, []share.Range{{First: s.Start, End: s.End}})
+	return change, convert(moved, failedRange)
 }
