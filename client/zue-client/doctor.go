@@ -17,9 +17,9 @@ func (a *app) doctorCommand() *cobra.Command {
 		Use:   "doctor",
 		Short: "Look for problems of a cluster, and say what to do",
 		Long: `doctor asks all nodes of a cluster, or a single server, for their state, and looks for problems: nodes that
-do not answer, refuse appends or lag behind, damage, full disks, transactions that hold readers back, limits
-that clients have reached in the last hour, and clocks, settings or versions that differ. It prints the most
-urgent ones first. The exit code is 1 if one is urgent.`,
+do not answer, refuse appends or lag behind, damage, full disks, transactions that hold readers back, jobs that
+queues have dropped, limits that clients have reached in the last hour, and clocks, settings or versions that
+differ. It prints the most urgent ones first. The exit code is 1 if one is urgent.`,
 		Example: `  zue-client doctor`,
 		Args:    wantArgs(),
 		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {

@@ -41,6 +41,7 @@ that are not done. Only the Kafka clients count as members.`,
 		}),
 	}
 	cmd.AddCommand(list, describe, a.alterGroupCommand(), a.resetGroupCommand(), a.deleteGroupCommand())
+	cmd.AddCommand(a.failedJobsCommand(), a.redriveCommand(), a.forgetJobsCommand())
 	return cmd
 }
 

@@ -33,6 +33,9 @@ These settings apply to share groups:
   share.record.lock.duration.ms              a record is delivered again after this time (default 30s)
   share.renew.acknowledge.enable             whether workers can renew their locks (default true)
   share.delivery.count.limit                 the most deliveries of a record (default 5)
+  share.retry.backoff.ms                     the delay after a first failure, doubled by each further one (default 1s;
+                                             Kafka's clients have no delay unless the group sets one)
+  share.retry.backoff.max.ms                 the delay stops growing at this value (default 5m)
   share.partition.max.record.locks           the most records of a partition that wait for an outcome (default 2000)
   share.isolation.level                      read_uncommitted (default) or read_committed
   share.heartbeat.interval.ms                the time between two heartbeats of a member (default 5s)

@@ -61,9 +61,11 @@ type describedQueue struct {
 	Offset    int64  `json:"offset"`
 	Lag       int64  `json:"lag"`
 	Queue     *struct {
-		Locked int      `json:"locked"`
-		Dead   int      `json:"unwritten_dead_letters"`
-		Age    *float64 `json:"oldest_age_seconds"`
+		Locked  int      `json:"locked"`
+		Delayed int      `json:"delayed"`
+		Dropped uint64   `json:"dropped"`
+		Dead    int      `json:"unwritten_dead_letters"`
+		Age     *float64 `json:"oldest_age_seconds"`
 	} `json:"queue"`
 }
 
@@ -87,16 +89,16 @@ func (a *app) describeQueues(ctx context.Context, s server, c *kadm.Client, grou
 	return queues, nil
 }
 
-// details returns the last three columns of a queue.
+// details returns the last five columns of a queue.
 func (q *describedQueue) details() string {
 	if q.Queue == nil {
-		return "?\t?\t?"
+		return "?\t?\t?\t?\t?"
 	}
 	age := "-"
 	if seconds := q.Queue.Age; seconds != nil {
 		age = units.Duration(time.Duration(*seconds) * time.Second)
 	}
-	return fmt.Sprintf("%d\t%d\t%s", q.Queue.Locked, q.Queue.Dead, age)
+	return fmt.Sprintf("%d\t%d\t%d\t%d\t%s", q.Queue.Locked, q.Queue.Delayed, q.Queue.Dropped, q.Queue.Dead, age)
 }
 
 func (a *app) describeShareGroup(ctx context.Context, s server, c *kadm.Client, g *kadm.DescribedShareGroup, settings client.Settings) error {
@@ -107,7 +109,7 @@ func (a *app) describeShareGroup(ctx context.Context, s server, c *kadm.Client, 
 	var t table
 	var items, members []any
 	t.add("%s is a share group, has %s, and is in the state %s\n", printable(g.GroupID), units.Count(len(g.Members), "member"), g.GroupState)
-	t.add("topic\tpartition\toffset\tlag\tlocked\tunwritten dead letters\toldest record")
+	t.add("topic\tpartition\toffset\tlag\tlocked\tdelayed\tdropped\tunwritten dead letters\toldest record")
 	for _, q := range queues {
 		items = append(items, q)
 		t.add("%s\t%d\t%d\t%d\t%s", printable(q.Topic), q.Partition, q.Offset, q.Lag, q.details())

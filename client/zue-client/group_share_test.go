@@ -27,8 +27,8 @@ func TestShareGroupCommands(t *testing.T) {
 	awaitText(t, &w.stderr, "waiting")
 	require.Regexp(t, `^g is a share group, has 0 members, and is in the state Empty
 
-topic    partition  offset  lag  locked  unwritten dead letters  oldest record
-default  0          1       2    1       0                       \d\w+
+topic    partition  offset  lag  locked  delayed  dropped  unwritten dead letters  oldest record
+default  0          1       2    1       0        0        0                       \d\w+
 
 settings: share.auto.offset.reset=by_duration:PT2H share.record.lock.duration.ms=1h
 $`, run("", "group describe g").stdout)
@@ -41,7 +41,7 @@ $`, run("", "group describe g").stdout)
 	require.Contains(t, run("", "group reset g --shift -2 --json").stdout, `"old":2,"new":0`)
 	require.Contains(t, run("", "group reset audit --to-group g --json").stdout, `"old":2,"new":0`)
 	require.Equal(t, ok("abc"), drain(t, port, "", "cat"))
-	require.Contains(t, run("", "group describe g --json").stdout, `"offset":3,"lag":0,"queue":{"locked":0,"unwritten_dead_letters":0,"oldest_age_seconds":null}}`)
+	require.Contains(t, run("", "group describe g --json").stdout, `"offset":3,"lag":0,"queue":{"locked":0,"delayed":0,"dropped":0,"unwritten_dead_letters":0,"oldest_age_seconds":null}}`)
 	require.Equal(t, ok("deleted the offsets of group g in topic default\n"), run("", "group delete g --topic default"))
 	require.Equal(t, ok("abc"), drain(t, port, "", "cat"))
 	require.Equal(t, ok("deleted group g\n"), run("", "group delete g"))
@@ -66,12 +66,31 @@ func TestShareGroupWithAMemberAndWithoutHTTP(t *testing.T) {
 	got := run("", "group describe g")
 	require.Equal(t, `g is a share group, has 1 member, and is in the state Stable
 
-topic    partition  offset  lag  locked  unwritten dead letters  oldest record
-default  0          0       1    ?       ?                       ?
+topic    partition  offset  lag  locked  delayed  dropped  unwritten dead letters  oldest record
+default  0          0       1    ?       ?        ?        ?                       ?
 
 member            subscription
 worker/127.0.0.1  default
 `, got.stdout)
 	require.Contains(t, got.stderr, "locks, dead letters and ages are not shown")
 	require.Contains(t, run("", "group reset g --to 0 --dry-run").stderr, "has members")
+}
+
+func TestFailedJobCommands(t *testing.T) {
+	t.Parallel()
+	port, _ := startServer(t, "65", "65", "1")
+	run := runOn(t, port)
+	require.Equal(t, exitOK, run("", "group alter g share.delivery.count.limit=1").code)
+	require.Equal(t, exitOK, drain(t, port, "", "exit $(cat)").code)
+	require.Equal(t, ok(`group  topic    partition  offsets  state
+g      default  0          0-1      rejected
+g      default  0          2        exhausted
+`), run("", "group failed"))
+	require.Contains(t, run("", "doctor").stdout, "share groups have dropped 3 jobs")
+	require.Equal(t, ok("group g will deliver 3 jobs again\n"), run("", "group redrive g"))
+	require.Equal(t, ok(`{"group":"g","redriven":0,"removed":[]}`+"\n"), run("", "group redrive g --json"))
+	require.Equal(t, exitOK, drain(t, port, "--count-all-failures", "false").code)
+	require.Equal(t, ok("group g has forgotten 3 jobs\n"), run("", "group forget g"))
+	require.Equal(t, ok("no failed jobs\n"), run("", "group failed g"))
+	require.NotContains(t, run("", "doctor").stdout, "dropped")
 }

@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/zue-log/zue/internal/units"
@@ -65,6 +66,7 @@ type httpCall struct {
 	method, path string
 	body, answer any           // JSON; each may be nil
 	wait         time.Duration // how long the server may hold the request
+	onFailure    func()        // is called after each attempt that may have had an effect, but has no result; may be nil
 }
 
 // httpRefusal is an answer with another status than 200.
@@ -86,6 +88,9 @@ func (c *httpClient) call(ctx context.Context, call httpCall) error {
 		err := c.attempt(context.WithoutCancel(ctx), c.nodes[i], &call)
 		if err == nil || isFinal(err) {
 			return err
+		}
+		if call.onFailure != nil && !errors.Is(err, syscall.ECONNREFUSED) {
+			call.onFailure()
 		}
 		c.current.CompareAndSwap(i, (i+1)%int64(len(c.nodes)))
 		if pause(retrying, electionPoll) != nil {

@@ -33,10 +33,12 @@ type workOptions struct {
 	parallel     int
 	count        uint64 // math.MaxUint64: no limit
 	untilEmpty   bool
+	countAll     bool
+	giveUpAfter  time.Duration
 }
 
 func (a *app) workCommand() *cobra.Command {
-	var o workOptions
+	o := workOptions{giveUpAfter: 20 * time.Second}
 	cmd := &cobra.Command{
 		Use:   "work <topic> --group <group> -- <command> [<argument>...]",
 		Short: "Run a command for each record of a work queue",
@@ -49,13 +51,17 @@ and, if the record has a key, ZUE_KEY. Its exit code decides:
 
   0          accept: the record is done
   65         reject: the record is not delivered again, and becomes a dead letter if the group has a topic for them
-  any other  release: the record is delivered again, up to the group's limit; also if a signal ends the command
+  any other  release: the record is delivered again after the group's backoff, up to its limit of deliveries
 
-work renews the record's lock while the command runs. After a lost lock or a change of leader, the command can run again
-for the same record, but --output appends its result only once. A command without output appends nothing.
+Until the command has accepted or rejected a record, and whenever it fails for five new records in a row, work takes the
+command for broken: it uses up no record's last delivery, and keeps trying. With --until-empty, it stops with an error
+after --give-up-after. "zue-client group failed" lists the records that the group has given up.
+
+work renews the record's lock while the command runs, also through a change of leader. After a lost lock, the command
+can run again for the same record, but --output appends its result only once. A command without output appends nothing.
 
 work waits for new records, and for a cluster that has gone down. After Ctrl-C or SIGTERM, it lets the running commands
-finish. A second signal ends work, but not them. It fails if it cannot start the command, or append its output. It uses the
+finish. A second signal ends work, but not them. It fails if it cannot start the command, or write to --output. It uses the
 HTTP API of the nodes in --nodes, so name several. "zue-client group alter --help" lists the settings of the group.`,
 		Example: `  zue-client work images --group resize --from start -- ./resize.sh
   zue-client work images --group resize --parallel 8 --output thumbnails -- convert - -resize 64x64 -
@@ -71,7 +77,9 @@ HTTP API of the nodes in --nodes, so name several. "zue-client group alter --hel
 	flags.StringVar(&o.output, "output", "", "append the standard output of each successful command to this `topic`, with the record's key")
 	flags.Uint64VarP(&o.count, "count", "n", math.MaxUint64, "stop after this `number` of deliveries")
 	flags.Lookup("count").DefValue = "0" // not shown in the help
-	flags.BoolVar(&o.untilEmpty, "until-empty", false, "stop when no command runs, and the group has no record to deliver")
+	flags.BoolVar(&o.untilEmpty, "until-empty", false, "stop when no command runs, and the group has no record to deliver or retry")
+	flags.Var(durationFlag(&o.giveUpAfter), "give-up-after", "with --until-empty, fail if the command has failed for all records for this `duration`")
+	flags.BoolVar(&o.countAll, "count-all-failures", false, "let each failure use up a delivery, even if the command fails for all records")
 	completeFlag(cmd, "group", a.groupNames())
 	completeFlag(cmd, "from", words("start", "end"))
 	completeFlag(cmd, "output", a.topicNames())
@@ -89,6 +97,8 @@ func (o *workOptions) read(cmd *cobra.Command, args []string) error {
 		return program.Usagef("--from %q: must be start or end", o.from)
 	case o.parallel < 1 || o.parallel > maxParallel:
 		return program.Usagef("--parallel %d: must be between 1 and %d", o.parallel, maxParallel)
+	case cmd.Flags().Changed("give-up-after") && (!o.untilEmpty || o.countAll):
+		return program.Usagef("--give-up-after needs --until-empty, and does not work with --count-all-failures")
 	case cmd.Flags().Changed("output") && o.output == "":
 		return program.Usagef(`--output "": must not be empty`)
 	}
@@ -103,6 +113,12 @@ type queueWorker struct {
 	api *httpClient
 	// patient is set if the worker waits for a cluster that is down. It does not change once a job has begun.
 	patient bool
+	guard   failureGuard
+
+	// Only the goroutine that receives uses these fields.
+	groupExists    bool
+	lostResponseAt time.Time // of the last receive that may have locked records without returning them
+	expectsMore    bool      // the last response had no records, but the group will deliver some later
 }
 
 // work runs jobs until ctx ends, a job fails, or the options say so. It then waits for the running ones.
@@ -113,7 +129,7 @@ func (a *app) work(ctx context.Context, s server, o workOptions) (err error) {
 	w := &queueWorker{workOptions: o, app: a, api: a.newHTTPClient(s)}
 	defer w.api.close()
 	if o.output != "" {
-		if err := w.checkOutput(ctx); err != nil { // otherwise each restart of the worker would use up a delivery
+		if err := w.checkOutput(ctx); err != nil { // otherwise each restart of the worker would run a job in vain
 			return err
 		}
 	}
@@ -129,10 +145,13 @@ func (a *app) work(ctx context.Context, s server, o workOptions) (err error) {
 			awaitJob()
 			continue
 		}
+		if w.guard.throttles() && pause(taking, throttlePause) != nil {
+			break
+		}
 		var jobs []job
 		began := time.Now()
 		jobs, err = w.receive(taking, min(left, uint64(o.parallel-running)))
-		if len(jobs) == 0 && err == nil && !o.untilEmpty { // a server that lacks memory ends a wait early
+		if len(jobs) == 0 && err == nil && w.waits() { // a server that lacks memory ends a wait early
 			_ = pause(taking, receiveWait/2-time.Since(began))
 		}
 		for _, j := range jobs {
@@ -145,7 +164,7 @@ func (a *app) work(ctx context.Context, s server, o workOptions) (err error) {
 				finished <- failed
 			}()
 		}
-		if len(jobs) == 0 && o.untilEmpty {
+		if len(jobs) == 0 && !w.waits() {
 			if running == 0 {
 				break
 			}
@@ -158,22 +177,35 @@ func (a *app) work(ctx context.Context, s server, o workOptions) (err error) {
 	return err
 }
 
+// waits reports whether the worker waits for further records.
+func (w *queueWorker) waits() bool { return !w.untilEmpty || w.expectsMore }
+
+// receiveResponse is the server's response to a receive.
+type receiveResponse struct {
+	Deliveries []struct {
+		Receipt string
+		Count   int `json:"delivery_count"`
+		Record  json.RawMessage
+	}
+	LockMillis      int64 `json:"lock_ms"`
+	BackoffMillis   int64 `json:"backoff_ms"`
+	DeliveryLimit   int   `json:"delivery_limit"`
+	Locked, Delayed int
+}
+
 // receive locks up to limit records. It stops retrying when ctx ends.
 func (w *queueWorker) receive(ctx context.Context, limit uint64) (jobs []job, err error) {
-	var answer struct {
-		Deliveries []struct {
-			Receipt string
-			Count   int `json:"delivery_count"`
-			Record  json.RawMessage
-		}
-		LockMillis int64 `json:"lock_ms"`
-	}
+	var answer receiveResponse
 	body := map[string]any{"topic": w.topic, "limit": limit}
 	call := w.newCall("receive", body, &answer)
 	if w.from != "" {
 		body["from"] = w.from
 	}
-	if !w.untilEmpty {
+	if w.groupExists { // otherwise the worker would create a deleted group again, and repeat or skip its jobs
+		body["existing"] = true
+	}
+	call.onFailure = func() { w.lostResponseAt = time.Now() }
+	if w.waits() {
 		body["wait"], call.wait = receiveWait.String(), receiveWait
 	}
 	err = w.api.call(ctx, call)
@@ -188,8 +220,15 @@ func (w *queueWorker) receive(ctx context.Context, limit uint64) (jobs []job, er
 	case !w.patient && !w.untilEmpty: // the first answer shows that the addresses are right
 		w.patient = true
 	}
+	w.groupExists = true
+	lock := time.Duration(answer.LockMillis) * time.Millisecond
+	// The locks of a lost response begin again when a new leader is elected, which takes at most --timeout.
+	mayOwnLocks := answer.Locked > 0 && time.Since(w.lostResponseAt) < lock+w.app.timeout
+	w.expectsMore = answer.Delayed > 0 || mayOwnLocks
 	for _, d := range answer.Deliveries {
-		j := job{receipt: d.Receipt, deliveries: d.Count, lock: time.Duration(answer.LockMillis) * time.Millisecond}
+		j := job{receipt: d.Receipt, deliveries: d.Count, lock: lock}
+		j.last = d.Count >= answer.DeliveryLimit
+		j.backoff = time.Duration(answer.BackoffMillis) * time.Millisecond
 		var place struct{ Offset uint64 } // ParseJSON leaves it out
 		j.Record, err = recordtext.ParseJSON(d.Record, 0)
 		if err = cmp.Or(err, json.Unmarshal(d.Record, &place)); err != nil {
@@ -202,7 +241,11 @@ func (w *queueWorker) receive(ctx context.Context, limit uint64) (jobs []job, er
 }
 
 func (w *queueWorker) newCall(operation string, body, answer any) httpCall {
-	return httpCall{method: http.MethodPost, path: "/v1/queues/" + url.PathEscape(w.group) + "/" + operation, body: body, answer: answer}
+	return httpCall{method: http.MethodPost, path: queuePath(w.group, operation), body: body, answer: answer}
+}
+
+func queuePath(group, operation string) string {
+	return "/v1/queues/" + url.PathEscape(group) + "/" + operation
 }
 
 // retries reports whether the worker repeats a call after its error, and warns if so.

@@ -6,11 +6,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"net/http"
 	"os"
 	"os/exec"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -21,6 +24,8 @@ import (
 const (
 	// exitReject is EX_DATAERR of sysexits.h.
 	exitReject = 65
+	// A shell exits with these codes if it cannot run or find a program.
+	exitCannotRun, exitNotFound = 126, 127
 	// maxOutputBytes is the most that an acknowledgement can append.
 	maxOutputBytes = 5 << 20
 	// maxKeyBytes is the length of the longest key in ZUE_KEY. Linux starts no command with a variable of 128 KiB.
@@ -32,15 +37,17 @@ type job struct {
 	recordtext.Record
 	receipt    string
 	deliveries int
+	last       bool // the group gives the record up if this delivery fails
 	lock       time.Duration
+	backoff    time.Duration // the group's delay after a first failure
 }
 
 func (j *job) String() string {
 	return fmt.Sprintf("offset %d of %s/%d", j.Offset, j.Topic, j.Partition)
 }
 
-// run runs the command for a job, and acknowledges it. An error ends the worker, because the next jobs would probably fail alike,
-// and use up their deliveries. The end of ctx interrupts nothing, but limits the retries.
+// run runs the command for a job, and acknowledges it. An error ends the worker, because the next jobs would probably fail alike.
+// The end of ctx interrupts nothing, but limits the retries.
 func (w *queueWorker) run(ctx context.Context, j *job) error {
 	var output limitedBuffer
 	cmd := exec.Command(w.command[0], w.command[1:]...)
@@ -54,31 +61,90 @@ func (w *queueWorker) run(ctx context.Context, j *job) error {
 	}
 	renewing, stopRenewing := context.WithCancel(context.WithoutCancel(ctx))
 	var renewer sync.WaitGroup
-	renewer.Go(func() { w.renew(renewing, j) })
+	var exited atomic.Bool
+	renewer.Go(func() { w.renew(renewing, j, &exited) }) // until the outcome is sent, which takes long on a full disk
+	defer renewer.Wait()
+	defer stopRenewing()
 	err := cmd.Wait()
-	stopRenewing()
-	renewer.Wait()
+	exited.Store(true)
 
-	switch {
-	case cmd.ProcessState.ExitCode() == exitReject:
+	switch code := cmd.ProcessState.ExitCode(); {
+	case code == exitReject:
+		w.guard.succeed()
 		w.app.warn("%v: %v: rejecting the record", j, err)
 		return w.acknowledge(ctx, j, "reject", nil)
+	case code == exitCannotRun || code == exitNotFound:
+		return w.handleFailure(ctx, j, lastingError{err})
 	case err != nil:
-		w.app.warn("%v: %v in delivery %d: releasing the record", j, err, j.deliveries)
-		return w.acknowledge(ctx, j, "release", nil)
+		return w.handleFailure(ctx, j, err)
 	case output.exceeded:
-		return w.abandon(ctx, j, fmt.Errorf("%v: the command's output must be at most %s", j, units.ExactSize(maxOutputBytes)))
+		return w.handleFailure(ctx, j, lastingError{fmt.Errorf("the command's output must be at most %s", units.ExactSize(maxOutputBytes))})
 	}
-	err = w.acknowledge(ctx, j, "accept", output.bytes)
-	if err != nil && len(output.bytes) > 0 && !errors.Is(err, errUnavailable) {
-		return w.abandon(ctx, j, fmt.Errorf("append to %s: %w", w.output, err))
-	}
-	return err
+	return w.accept(ctx, j, output.bytes)
 }
 
-// abandon releases a record, so that other workers need not wait for its lock. It returns the cause.
+// lastingError is a failure of a job that will not go away by waiting.
+type lastingError struct{ error }
+
+// accept accepts a job, and appends its output unless that is empty.
+func (w *queueWorker) accept(ctx context.Context, j *job, output []byte) error {
+	more := map[string]any{}
+	if len(output) > 0 {
+		more["appends"] = w.appends(j.Key, output)
+	}
+	err := w.acknowledge(ctx, j, "accept", more)
+	if err == nil {
+		w.guard.succeed()
+		return nil
+	}
+	refusal, refused := errors.AsType[*httpRefusal](err)
+	if !refused || len(output) == 0 {
+		return err
+	}
+	err = fmt.Errorf("append to %s: %w", w.output, err)
+	if refusal.status == http.StatusRequestEntityTooLarge || refusal.status == http.StatusUnprocessableEntity { // other outputs may fit
+		return w.handleFailure(ctx, j, lastingError{err})
+	}
+	return w.abandon(ctx, j, err)
+}
+
+// handleFailure releases a job that has failed, or postpones it if the job is probably not to blame.
+func (w *queueWorker) handleFailure(ctx context.Context, j *job, cause error) error {
+	if ctx.Err() != nil { // systemd, for example, sends its signal to the commands, too
+		w.app.warn("%v: %v while work stops: this delivery does not count", j, cause)
+		return w.postpone(ctx, j, 0)
+	}
+	var streak failureStreak
+	if !w.countAll {
+		streak = w.guard.fail(time.Now(), j)
+	}
+	switch {
+	case streak.neverWorked && errors.As(cause, new(lastingError)):
+		return w.abandon(ctx, j, fmt.Errorf("%v: %v; the jobs remain in the queue: fix the command", j, cause))
+	case w.untilEmpty && streak.outlasts(w.giveUpAfter):
+		return w.abandon(ctx, j, fmt.Errorf("the command has failed %d times in a row, last with %v; the jobs remain in the queue: "+
+			"fix the command, or add --count-all-failures if the jobs are at fault", streak.failures, cause))
+	case streak.spares(j):
+		w.app.warn("%v: %v: the command may be broken, so this delivery does not count", j, cause)
+		return w.postpone(ctx, j, max(j.backoff, streak.delay()))
+	case j.last:
+		w.app.warn(`%v: %v in delivery %d, the last one: the record is dropped or becomes a dead letter; see "zue-client group failed"`,
+			j, cause, j.deliveries)
+	default:
+		w.app.warn("%v: %v in delivery %d: releasing the record", j, cause, j.deliveries)
+	}
+	return w.acknowledge(ctx, j, "release", nil)
+}
+
+// postpone gives a record back without using up a delivery.
+func (w *queueWorker) postpone(ctx context.Context, j *job, delay time.Duration) error {
+	return w.acknowledge(ctx, j, "postpone", map[string]any{"delay": fmt.Sprint(delay.Milliseconds(), "ms")})
+}
+
+// abandon gives a record back before the worker stops, and returns the cause. The delivery does not count, because a supervisor may
+// start the worker again and again. Any delay lets other records go first.
 func (w *queueWorker) abandon(ctx context.Context, j *job, cause error) error {
-	return cmp.Or(cause, w.acknowledge(ctx, j, "release", nil))
+	return cmp.Or(cause, w.postpone(ctx, j, max(j.backoff, time.Millisecond)))
 }
 
 // checkOutput returns an error if the server would refuse the output of each job. The server checks the appends of an acknowledgement before
@@ -112,7 +178,7 @@ func (w *queueWorker) environment(j *job) []string {
 }
 
 // renew renews the lock of a job until ctx ends, or the server refuses.
-func (w *queueWorker) renew(ctx context.Context, j *job) {
+func (w *queueWorker) renew(ctx context.Context, j *job, exited *atomic.Bool) {
 	for lock := j.lock; pause(ctx, lock/3) == nil; {
 		var answer struct {
 			LockMillis int64 `json:"lock_ms"`
@@ -120,6 +186,8 @@ func (w *queueWorker) renew(ctx context.Context, j *job) {
 		switch err := w.api.call(ctx, w.newCall("acknowledge", map[string]any{"renew": []string{j.receipt}}, &answer)); {
 		case err == nil:
 			lock = time.Duration(answer.LockMillis) * time.Millisecond
+		case isInvalidReceipt(err) && exited.Load(): // the outcome may have ended the lock
+			return
 		case isInvalidReceipt(err):
 			w.app.warn("%v: the lock is lost, or the group allows no renewals: another worker may get the record", j)
 			return
@@ -129,12 +197,10 @@ func (w *queueWorker) renew(ctx context.Context, j *job) {
 	}
 }
 
-// acknowledge sends the outcome of a job, with its output unless that is empty. A lost lock is no error.
-func (w *queueWorker) acknowledge(ctx context.Context, j *job, outcome string, output []byte) error {
+// acknowledge sends the outcome of a job, with more members for the request. A lost lock is no error.
+func (w *queueWorker) acknowledge(ctx context.Context, j *job, outcome string, more map[string]any) error {
 	body := map[string]any{outcome: []string{j.receipt}}
-	if len(output) > 0 {
-		body["appends"] = w.appends(j.Key, output)
-	}
+	maps.Copy(body, more)
 	call, finishing := w.newCall("acknowledge", body, nil), context.WithoutCancel(ctx)
 	err := w.api.call(finishing, call)
 	for w.retries(ctx, err) {

@@ -78,12 +78,12 @@ func TestWorkAcknowledgesByExitCode(t *testing.T) {
 	run := runOn(t, port)
 	require.Equal(t, exitOK, run("", "topic create dead").code)
 	settings := "share.delivery.count.limit=2 errors.deadletterqueue.topic.name=dead errors.deadletterqueue.copy.record.enable=true"
-	require.Equal(t, exitOK, run("", "group alter g "+settings).code)
+	require.Equal(t, exitOK, run("", "group alter g share.retry.backoff.ms=0 "+settings).code)
 	got := drain(t, port, "", `echo $ZUE_TOPIC/$ZUE_PARTITION@$ZUE_OFFSET#$ZUE_DELIVERY_COUNT; eval "$(cat)"`)
 	require.Equal(t, exitOK, got.code, got.stderr)
 	require.Equal(t, "default/0@0#1 default/0@1#1 default/0@2#1 default/0@2#2 default/0@3#1 default/0@3#2", strings.Join(strings.Fields(got.stdout), " "))
 	require.Contains(t, got.stderr, "offset 1 of default/0: exit status 65: rejecting the record\n")
-	require.Contains(t, got.stderr, "offset 3 of default/0: signal: killed in delivery 2: releasing the record\n")
+	require.Contains(t, got.stderr, "offset 3 of default/0: signal: killed in delivery 2, the last one")
 	require.Equal(t, ok("exit 65\nexit 1\nkill -9 $$\n"), run("", "consume dead"))
 	require.Equal(t, ok(""), drain(t, port, "", "cat"))
 }
@@ -115,10 +115,11 @@ func TestWorkAppendsOutput(t *testing.T) {
 	require.Equal(t, ok("k=k\xff,=nonea,\x00=noneb,"), run("", "consume results --format %k=%v,"))
 }
 
-// Each failure costs one delivery of one record at most.
+// No failure costs a delivery.
 func TestWorkStopsIfJobsCannotSucceed(t *testing.T) {
 	t.Parallel()
 	port, _ := startServer(t, "a", "b")
+	require.Equal(t, exitOK, runOn(t, port)("", "group alter g share.retry.backoff.ms=0").code)
 	broken := filepath.Join(t.TempDir(), "broken")
 	require.NoError(t, os.WriteFile(broken, []byte("#!/no/such/shell\n"), 0o700))
 	for _, c := range []struct {
@@ -136,7 +137,7 @@ func TestWorkStopsIfJobsCannotSucceed(t *testing.T) {
 		require.Equal(t, exitFailed, got.code)
 		require.Contains(t, got.stderr, c.want)
 	}
-	require.Equal(t, ok("3\n1\n"), drain(t, port, "", "echo $ZUE_DELIVERY_COUNT"))
+	require.Equal(t, ok("1\n1\n"), drain(t, port, "", "echo $ZUE_DELIVERY_COUNT"))
 }
 
 // The signal goes to the process group, as from a terminal.
@@ -159,6 +160,19 @@ func TestWorkFinishesItsCommandsAfterASignal(t *testing.T) {
 	require.Contains(t, runOn(t, port)("", "group list --json").stdout, `"lag":0`)
 }
 
+func TestFailureWhileWorkStopsDoesNotCount(t *testing.T) {
+	t.Parallel()
+	port, _ := startServer(t, "a")
+	gate, open := newGate(t)
+	ctx, interrupt := context.WithCancel(t.Context())
+	w := startWork(ctx, "127.0.0.1:"+port, "--from start", gate+"kill $$")
+	awaitText(t, &w.stderr, "waiting")
+	interrupt()
+	open(1)
+	require.Equal(t, exitOK, w.wait().code)
+	require.Equal(t, ok("1\n"), drain(t, port, "", "echo $ZUE_DELIVERY_COUNT"))
+}
+
 func TestWorkOutlivesTheLeader(t *testing.T) {
 	t.Parallel()
 	c := zuetest.Start(t, zuetest.Nodes(3), zuetest.Topic("results", 1))
@@ -172,7 +186,7 @@ func TestWorkOutlivesTheLeader(t *testing.T) {
 	open(100)
 	got := w.wait()
 	require.Equal(t, exitOK, got.code, got.stderr)
-	require.Contains(t, got.stderr, "offset 0 of default/0: the lock is lost")
+	require.Equal(t, 2, strings.Count(got.stderr, "waiting"), "each job runs once: %s", got.stderr)
 	address := c.Addrs()[c.Leader()-1]
 	require.ElementsMatch(t, []string{"a", "b"}, strings.Fields(runCommand(t.Context(), nil, "consume", "results", "-b", address).stdout))
 }

@@ -1,0 +1,74 @@
+package main
+
+import (
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/tests/harness"
+)
+
+func TestGuardTellsABrokenCommandFromBadJobs(t *testing.T) {
+	var guard failureGuard
+	spared := func(offset uint64) bool {
+		j := &job{deliveries: 1, last: true}
+		j.Offset = offset
+		return guard.fail(time.Time{}, j).spares(j)
+	}
+	for offset := range uint64(20) {
+		require.True(t, spared(offset), "the command has never worked")
+	}
+	guard.succeed()
+	for offset := range uint64(20) {
+		require.False(t, spared(offset), "the job has failed before and after a success")
+	}
+	for i := range uint64(20) {
+		require.Equal(t, i+1 >= longStreak, spared(100+i), "an outage begins")
+	}
+}
+
+// The outage lasts for more attempts than the group allows for all jobs together.
+func TestWorkOutlastsAnOutage(t *testing.T) {
+	t.Parallel()
+	port, _ := startServer(t, slices.Repeat([]string{"x"}, 4)...)
+	require.Equal(t, exitOK, runOn(t, port)("", "group alter g share.delivery.count.limit=2 share.retry.backoff.ms=1").code)
+	attempts := filepath.Join(t.TempDir(), "attempts")
+	got := drain(t, port, "--give-up-after 1h", fmt.Sprintf("echo >>%q; [ $(wc -l <%[1]q) -gt 8 ] && cat", attempts))
+	require.Equal(t, exitOK, got.code, got.stderr)
+	require.Equal(t, "xxxx", got.stdout)
+}
+
+func TestWorkStopsIfTheCommandAlwaysFails(t *testing.T) {
+	t.Parallel()
+	for _, jobs := range []int{1, 20} {
+		port, _ := startServer(t, slices.Repeat([]string{"x"}, jobs)...)
+		require.Equal(t, exitOK, runOn(t, port)("", "group alter g share.retry.backoff.ms=0").code)
+		for _, script := range []string{"exit 2", "no-such-command", "no-such-command"} {
+			got := drain(t, port, "--give-up-after 1ms", script)
+			require.Equal(t, exitFailed, got.code)
+			require.Contains(t, got.stderr, "the jobs remain in the queue")
+		}
+		require.Equal(t, ok(strings.Repeat("x", jobs)), drain(t, port, "", "cat"))
+	}
+}
+
+func TestWorkStopsIfItsGroupIsDeleted(t *testing.T) {
+	t.Parallel()
+	port, _ := startServer(t, "a")
+	w := startWork(t.Context(), "127.0.0.1:"+port, "--from start", "cat")
+	awaitText(t, &w.stdout, "a")
+	harness.Eventually(t, "the end of the lock", func() error {
+		if r := runOn(t, port)("", "group delete g"); r.code != exitOK {
+			return fmt.Errorf("%v", r)
+		}
+		return nil
+	})
+	got := w.wait()
+	require.Equal(t, "a", got.stdout)
+	require.Contains(t, got.stderr, "the share group was deleted")
+}
