@@ -37,6 +37,11 @@ func TestQueuesPage(t *testing.T) {
 	runPage(t, "docs/guides/queues.md")
 }
 
+func TestQueueFailuresPage(t *testing.T) {
+	t.Parallel()
+	runPage(t, "docs/guides/queue-failures.md")
+}
+
 // runPage runs the commands of a page in one shell, and compares their output.
 func runPage(t *testing.T, path string) {
 	sh, port := startDev(t, "curl", "jq")
@@ -55,7 +60,7 @@ func runPage(t *testing.T, path string) {
 			want += line
 		}
 	}
-	require.Contains(t, want, "409")
+	require.NotEmpty(t, want, "the page has no examples")
 	require.Equal(t, want, sh.run(0, script))
 }
 

@@ -106,6 +106,7 @@ var faults = []fault{
 	{name: "aborts pile up", nodes: 3, cause: abortMany, alerts: []string{"ZueAbortedTransactions"}, shown: `zue_aborted_ranges\{`, least: 100_001},
 	{name: "a group stalls", cause: stallGroup, alerts: []string{"ZueGroupStalled"}, shown: "zue_group_lag", least: 1},
 	{name: "a job is old", cause: leaveJob, alerts: []string{"ZueOldQueueRecord", "ZueGroupStalled"}, shown: "zue_queue_oldest", least: 3601},
+	{name: "a job is dropped", cause: dropJob, alerts: []string{"ZueDroppedJobs"}, shown: "zue_queue_unresolved", least: 1},
 	{name: "a dead letter fails", cause: failDeadLetter, alerts: []string{"ZueUnwrittenDeadLetters"}, shown: "zue_queue_unwritten", least: 1},
 }
 
@@ -543,6 +544,13 @@ func failDeadLetter(s *scene) func() {
 		}
 		return nil
 	})
+	return nil
+}
+
+func dropJob(s *scene) func() {
+	s.append(s.dial(client.Options{}), 1)
+	work := []string{"work", "default", "-b", s.nodes[0].Address(), "-g", "g", "--from", "start", "-n", "1", "--", "sh", "-c", "exit 65"}
+	require.NoError(s.t, succeeded(harness.RunClient(s.t, nil, work...)))
 	return nil
 }
 

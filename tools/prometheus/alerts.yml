@@ -137,3 +137,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "the dead letters of share group {{ $labels.group }} cannot be written"}
+      - alert: ZueDroppedJobs
+        expr: max by (group) (zue_queue_unresolved_dropped_records) > 0
+        labels: {severity: warning}
+        annotations: {summary: "share group {{ $labels.group }} has dropped jobs"}
