@@ -18,6 +18,7 @@ import (
 type failedJobs struct {
 	Jobs, Removed jobList
 	Unlisted      uint64
+	Unwritten     int `json:"unwritten_dead_letters"`
 }
 
 type jobList struct {
@@ -94,15 +95,17 @@ func (a *app) listFailedJobs(ctx context.Context, s server, groups []string, top
 	api := a.newHTTPClient(s)
 	defer api.close()
 	var ranges []jobRange
+	complete := true
 	for _, group := range groups {
 		var response failedJobs
 		if err := api.call(ctx, httpCall{method: http.MethodGet, path: queuePath(group, operation), answer: &response}); err != nil {
 			return fmt.Errorf("list the failed jobs of group %q: %w", group, err)
 		}
-		a.warnOfUnlisted(group, response.Unlisted)
+		a.warnOfUnlisted(group, &response)
 		ranges = append(ranges, a.jobRanges(group, response.Jobs)...)
+		complete = complete && response.Unwritten == 0 && response.Unlisted == 0
 	}
-	if len(ranges) == 0 {
+	if len(ranges) == 0 && complete {
 		return a.printList("no failed jobs\n", nil)
 	}
 	var items []any
@@ -121,8 +124,13 @@ func (a *app) shareGroupNames(ctx context.Context, s server) (names []string, er
 	return names, err
 }
 
-func (a *app) warnOfUnlisted(group string, unlisted uint64) {
-	if unlisted > 0 {
+// warnOfUnlisted warns of the failed jobs that a response only counts.
+func (a *app) warnOfUnlisted(group string, response *failedJobs) {
+	if response.Unwritten > 0 {
+		a.warn("group %q has not written %s yet, and cannot list or redrive these jobs until then: check that its dead-letter topic exists",
+			group, units.Count(response.Unwritten, "dead letter"))
+	}
+	if unlisted := response.Unlisted; unlisted > 0 {
 		a.warn("group %q had no memory for the offsets of %s, so it can neither list nor redrive them", group, units.Count(unlisted, "older failed job"))
 	}
 }
@@ -183,7 +191,7 @@ func (a *app) redrive(ctx context.Context, s server, group string, selection job
 	if err != nil {
 		return err
 	}
-	a.warnOfUnlisted(group, response.Unlisted)
+	a.warnOfUnlisted(group, &response)
 	text := fmt.Sprintf("group %s will deliver %s again\n", printable(group), units.Count(response.Jobs.Count, "job"))
 	removed := a.jobRanges(group, response.Removed)
 	if len(removed) > 0 {

@@ -94,3 +94,18 @@ g      default  0          2        exhausted
 	require.Equal(t, ok("no failed jobs\n"), run("", "group failed g"))
 	require.NotContains(t, run("", "doctor").stdout, "dropped")
 }
+
+func TestFailedJobsThatWaitForTheirDeadLetters(t *testing.T) {
+	t.Parallel()
+	port, _ := startServer(t, "job")
+	run := runOn(t, port)
+	require.Equal(t, exitOK, run("", "topic create dead").code)
+	require.Equal(t, exitOK, run("", "group alter g errors.deadletterqueue.topic.name=dead").code)
+	require.Equal(t, exitOK, run("", "topic delete dead --yes").code)
+	require.Equal(t, exitOK, drain(t, port, "", "exit 65").code)
+	for _, command := range []string{"group failed g", "group redrive g"} {
+		got := run("", command)
+		require.Contains(t, got.stderr, "has not written 1 dead letter yet", command)
+		require.NotContains(t, got.stdout, "no failed jobs", command)
+	}
+}

@@ -38,6 +38,8 @@ func Decode(text []byte, object any) error {
 	return err
 }
 
+var errUnknownMember = errors.New("has the unknown member")
+
 var kindNames = map[jsontext.Kind]string{'f': "boolean", 't': "boolean", '"': "string", '0': "number", '{': "object", '[': "array"}
 
 // describeMismatch rewords an error about valid JSON, whose own text names Go's types.
@@ -48,7 +50,7 @@ func describeMismatch(e *json.SemanticError) error {
 	path := e.JSONPointer[1:]
 	switch {
 	case errors.Is(e.Err, json.ErrUnknownName):
-		return fmt.Errorf("has the unknown member %.100q", path)
+		return fmt.Errorf("%w %.100q", errUnknownMember, path)
 	case e.Err != nil:
 		return fmt.Errorf("%.100q: %w", path, e.Err)
 	}

@@ -152,7 +152,11 @@ type Object struct {
 // ParseJSON parses a line of [AppendJSON]: see [Decode] and [Object.Record]. The result does not refer to line.
 func ParseJSON(line []byte, now int64) (r Record, err error) {
 	var in Object
-	if err := Decode(line, &in); err != nil {
+	err = Decode(line, &in)
+	if errors.Is(err, errUnknownMember) && in.Value == nil {
+		return r, fmt.Errorf(`%w: to store the object itself, wrap it in {"value":...}`, err)
+	}
+	if err != nil {
 		return r, err
 	}
 	return in.Record(now)

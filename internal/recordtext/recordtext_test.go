@@ -32,6 +32,7 @@ func TestInvalidJSON(t *testing.T) {
 		`[]`:                                        "must be a JSON object",
 		`null`:                                      `missing: "value"`,
 		`{"key":"k"}`:                               `missing: "value"`,
+		`{"id":1}`:                                  `wrap it in {"value":...}`,
 		`{"vlaue":"v"}`:                             `unknown member "vlaue"`,
 		`{"Value":"v"}`:                             `unknown member "Value"`,
 		`{"value":"a","v\u0061lue":null}`:           `has the member "value" twice`,

@@ -99,6 +99,12 @@ func TestFlagsOutOfRange(t *testing.T) {
 --scrub-interval -1s: must not be negative`, refused(t, exitUsage, args...))
 }
 
+func TestHostNamesThatCannotMatch(t *testing.T) {
+	for _, name := range []string{"zue.example:9001", "*.example", "http://zue.example"} {
+		require.Contains(t, refused(t, exitUsage, "9001", filepath.Join(t.TempDir(), "data"), "--http-host", name), "must be an exact name")
+	}
+}
+
 func TestSecretFile(t *testing.T) {
 	c := config{member: server.MemberOptions{SecretFile: write(t, "secret", " \n")}}
 	require.ErrorContains(t, c.readSecret(), "the file is empty")

@@ -385,8 +385,14 @@ func (c *config) readHTTP(check checker) {
 	o := &c.member.HTTP
 	o.Off, o.ReadOnly = !slices.Contains(c.protocols, "http"), c.console == "read-only"
 	check(o.ReadOnly || c.console == "read-write", "console", "must be read-write or read-only")
+	check(!slices.ContainsFunc(o.Hosts, cannotMatchHost), "http-host", "must be an exact name, without a port or a wildcard, such as zue.example")
 	check(!slices.ContainsFunc(o.Origins, func(origin string) bool { return !originPattern.MatchString(origin) }), "http-origin",
 		"must be a scheme and a host in lower case, without a path, such as https://app.example or http://localhost:3000")
+}
+
+// cannotMatchHost reports whether no request can have this host name.
+func cannotMatchHost(name string) bool {
+	return net.ParseIP(name) == nil && strings.ContainsAny(name, ":/* ")
 }
 
 // readBucket checks the flags for the bucket. Its error does not repeat the location, which may have a secret.

@@ -74,9 +74,10 @@ func (l *JobList) add(p broker.PartitionRef, failures []share.Failure) {
 
 // FailedJobs is the result of the requests about failed jobs.
 type FailedJobs struct {
-	Jobs     JobList `json:"jobs" doc:"The jobs that have failed, or that the request has redriven or forgotten."`
-	Removed  JobList `json:"removed,omitzero" required:"false" doc:"The jobs that a redrive has left out, because their records were removed."`
-	Unlisted uint64  `json:"unlisted" doc:"Number of older failed jobs whose offsets the group had no memory to keep."`
+	Jobs      JobList `json:"jobs" doc:"The jobs that have failed, or that the request has redriven or forgotten."`
+	Removed   JobList `json:"removed,omitzero" required:"false" doc:"The jobs that a redrive has left out, because their records were removed."`
+	Unlisted  uint64  `json:"unlisted" doc:"Number of older failed jobs whose offsets the group had no memory to keep."`
+	Unwritten int     `json:"unwritten_dead_letters,omitempty" doc:"Number of failed jobs that are not listed yet, because they wait for their dead letters."`
 }
 
 // FailedJobs lists the failed jobs in the topics that the caller may describe. It needs the permission describe on the group.
@@ -116,30 +117,30 @@ type failedQueue struct {
 	failures  []share.Failure
 }
 
-// failedQueues returns the selected queues that have failed jobs, and the number of unlisted jobs. The caller needs a permission on the
-// group and on the topics of these queues.
-func (c *Coordinator) failedQueues(caller *broker.Caller, right wire.Right, query JobQuery) (found []failedQueue, unlisted uint64, err error) {
+// failedQueues returns the selected queues that have failed jobs, and a result with the counts of the other failed jobs.
+// The caller needs a permission on the group and on the topics of these queues.
+func (c *Coordinator) failedQueues(caller *broker.Caller, right wire.Right, query JobQuery) (found []failedQueue, result FailedJobs, err error) {
 	if err := caller.CheckGroup(right, query.Group); err != nil {
-		return nil, 0, err
+		return nil, result, err
 	}
 	if query.Topic != "" {
 		_, missing := caller.FindTopic(query.Topic)
 		if err := cmp.Or(caller.CheckTopic(right, query.Topic), missing); err != nil {
-			return nil, 0, err
+			return nil, result, err
 		}
 	}
 	leave, err := caller.Meter.EnterScan()
 	if err != nil {
-		return nil, 0, err
+		return nil, result, err
 	}
 	defer leave()
 	ranges := c.measure(func(m *txn.Machine) int { return m.Size(query.Group).Offsets + m.Shares.Listed(query.Group) })
 	if err := caller.Meter.Take(ranges * rangeMemory); err != nil {
-		return nil, 0, err
+		return nil, result, err
 	}
 	queues, hidden := c.namedQueues(caller, query.Group)
 	if hidden > 0 && query.Topic == "" && right != wire.RightDescribe {
-		return nil, 0, fault.New(fault.TopicForbidden, "the group also reads topics that the user may not read: name a topic")
+		return nil, result, fault.New(fault.TopicForbidden, "the group also reads topics that the user may not read: name a topic")
 	}
 	if query.Topic != "" {
 		queues = slices.DeleteFunc(queues, func(q Queue) bool { return q.Partition.Topic() != query.Topic })
@@ -153,23 +154,24 @@ func (c *Coordinator) failedQueues(caller *broker.Caller, right wire.Right, quer
 			failures, more := m.Shares.Failures(query.Group, q.Partition.Number())
 			if len(failures) > 0 || more > 0 {
 				found = append(found, failedQueue{q.Partition, failures})
-				unlisted += more
+				result.Unlisted += more
 			}
+			progress, _ := m.Shares.Progress(query.Group, q.Partition.Number(), 0)
+			result.Unwritten += progress.Dead
 		}
 		return nil
 	})
 	for _, q := range found {
 		err = cmp.Or(err, caller.CheckTopic(right, q.partition.Topic()))
 	}
-	return found, unlisted, err
+	return found, result, err
 }
 
 func (c *Coordinator) listFailedJobs(caller *broker.Caller, query JobQuery) (FailedJobs, error) {
-	queues, unlisted, err := c.failedQueues(caller, wire.RightDescribe, query)
+	queues, result, err := c.failedQueues(caller, wire.RightDescribe, query)
 	if err != nil {
 		return FailedJobs{}, err
 	}
-	result := FailedJobs{Unlisted: unlisted}
 	for _, q := range queues {
 		result.Jobs.add(q.partition, q.failures)
 	}
@@ -177,11 +179,10 @@ func (c *Coordinator) listFailedJobs(caller *broker.Caller, query JobQuery) (Fai
 }
 
 func (c *Coordinator) redrive(caller *broker.Caller, query JobQuery) (FailedJobs, error) {
-	queues, unlisted, err := c.failedQueues(caller, wire.RightRead, query)
+	queues, result, err := c.failedQueues(caller, wire.RightRead, query)
 	if err != nil {
 		return FailedJobs{}, err
 	}
-	result := FailedJobs{Unlisted: unlisted}
 	search := recordSearch{caller: caller, budget: searchBytes}
 	present := map[uint32][]share.Range{}
 	for _, q := range queues {

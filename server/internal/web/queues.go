@@ -140,7 +140,7 @@ func (text receipt) parse() (coordinator.Receipt, error) {
 func acknowledge(x *session, in *GroupPath) (out acknowledged, err error) {
 	var body acknowledgement
 	if err := recordtext.Decode(x.body, &body); err != nil {
-		return out, fault.New(fault.InvalidRequest, `body: %w; send {"accept":["RECEIPT"]}`, err)
+		return out, fault.New(fault.InvalidRequest, `body: %w; send {"accept":["RECEIPT"]} or {"release":["RECEIPT"],"delay":"5s"}`, err)
 	}
 	a := coordinator.Acknowledgement{Group: in.Group}
 	if a.Outcomes, err = body.outcomes(); err != nil {
@@ -197,7 +197,7 @@ func (a *acknowledgement) delay() (*time.Duration, error) {
 		return nil, nil
 	}
 	if !delayPattern.MatchString(*a.Delay) {
-		return nil, fault.New(fault.InvalidRequest, "delay %.40q: must be a number and a unit, such as 0s, 500ms, 10m or 2h", *a.Delay)
+		return nil, fault.New(fault.InvalidRequest, "delay %.40q: must be a number with the unit ms, s, m or h, such as 10m", *a.Delay)
 	}
 	if len(a.Release)+len(a.Postpone) == 0 {
 		return nil, fault.New(fault.InvalidAcknowledgement, `"delay" needs a receipt to release or postpone`)
