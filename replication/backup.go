@@ -189,3 +189,8 @@ func (n *Node) Downloads() partition.CacheStatus {
 	}
 	return n.cache.Status()
 }
+
+func (n uploadNode) MayPruneBucket(ctx context.Context) bool {
+	may, _ := call(ctx, n.Node, func(c *core.Core) (bool, error) { return c.MayPruneBucket(), nil }) // false if the node stops
+	return may
+}

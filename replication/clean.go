@@ -101,7 +101,7 @@ func (n *Node) expire(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for part := range slices.Chunk(starts, catalog.MaxStarts) {
+	for part := range slices.Chunk(e.Permitted(n.catalog, starts), catalog.MaxStarts) {
 		// If it fails, the next call finds the same records again.
 		_ = n.Append(ctx, core.NewStarts(e.Settings, part...))
 	}

@@ -169,6 +169,7 @@ func Start(o Options) (*Node, error) {
 	if o.MemoryBytes < MinMemoryBytes {
 		return nil, fmt.Errorf("replication: MemoryBytes %d: must be at least %d", o.MemoryBytes, MinMemoryBytes)
 	}
+	o.Core.BucketKeep = cmp.Or(o.Backup.Keep, upload.DefaultKeep)
 	var n *Node
 	if o.Backup.Bucket != nil {
 		o.Core.Hold = func() uint64 { return n.uploader.Hold() }

@@ -113,6 +113,48 @@ func TestRetentionBytesIsALowerBound(t *testing.T) {
 	require.EqualValues(t, 1, start())
 }
 
+func TestRetentionFlagNeedsAMajority(t *testing.T) {
+	t.Parallel()
+	for name, setFlag := range map[string]func(*MemberOptions){
+		"age":  func(o *MemberOptions) { o.RetentionAge = time.Millisecond },
+		"size": func(o *MemberOptions) { o.RetentionBytes = 1000 },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			k := startCluster(t, 3, func(o *MemberOptions) {
+				o.CleanInterval = 10 * time.Millisecond
+				o.Conf.Static = true // node 1 leads
+				if o.Self == 1 {
+					setFlag(o)
+				}
+			})
+			leader := k.leader()
+			require.EqualValues(t, 1, leader.id)
+			fill := func(topic string, settings client.Settings) (expired func() error) {
+				p := partitionWith(t, leader.addr, topic, settings)
+				for range 2 {
+					_, err := p.Append(t.Context(), nil, make([]byte, 2000))
+					require.NoError(t, err)
+				}
+				return func() error {
+					if _, start, _ := leader.current.node.Catalog().Policy(p.Number()); start == 0 {
+						return fmt.Errorf("topic %s has all its records", topic)
+					}
+					return nil
+				}
+			}
+			expiredByDefault := fill("orders", nil)
+			k.eventually("the retention of a topic with its own settings", fill("logs", client.Settings{"retention.ms": "1", "retention.bytes": "-1"}))
+			require.Error(t, expiredByDefault(), "the flag of one node has deleted records")
+
+			k.changeOptions(setFlag)
+			k.nodes[1].stop()
+			k.nodes[1].start()
+			k.eventually("the retention of a majority", expiredByDefault)
+		})
+	}
+}
+
 func TestDefaultPartitions(t *testing.T) {
 	t.Parallel()
 	c := dial(t, startCluster(t, 1, func(o *MemberOptions) { o.Server.DefaultPartitions = 3 }).leader().addr)

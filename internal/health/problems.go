@@ -168,7 +168,7 @@ func (c *Cluster) Lagging() (found []Problem) {
 	return found
 }
 
-// deletingFlags decide what the leader deletes, so a wrong value on any node is one election away from a loss.
+// deletingFlags decide what the leader deletes, so a difference can stop retention, and a wrong value on one more node can lose data.
 var deletingFlags = []string{"--retention-age", "--retention-size", "--bucket-keep"}
 
 // differences returns what should be equal on all nodes, and is not.

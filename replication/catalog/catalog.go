@@ -59,7 +59,7 @@ var (
 )
 
 // Catalog is the catalog of a log. Any goroutine may call the methods for readers: Check, Complete, Lookup, List, Usage,
-// PlainEnd, Wait, Counts, HadTopics, Busiest, Settings, Policy, Policies, Defaults, AnyPolicy, Oversized, Limits, OlderThan,
+// PlainEnd, Wait, Counts, HadTopics, Busiest, Settings, HasSetting, Policy, Policies, Defaults, AnyPolicy, Oversized, Limits, OlderThan,
 // OldAt, TombstonesAt, Deleted, Shrinking, Level, Namesake, LookupID, TopicID, Term, and each method whose comment says so.
 // Only one goroutine at a time may call the other methods.
 //

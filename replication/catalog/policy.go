@@ -85,6 +85,18 @@ func (c *Catalog) Policy(partition uint32) (p Policy, start uint64, exists bool)
 	return *c.policies.policy(partition), *c.topics.start(partition), true
 }
 
+// HasSetting reports whether a partition's topic has its own value for a setting, instead of the default.
+func (c *Catalog) HasSetting(partition uint32, setting Setting) bool {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	for v := range c.policies.settings(partition).all() {
+		if v.Setting == setting {
+			return true
+		}
+	}
+	return false
+}
+
 // Policies returns the different policies that partitions have. The first one is the default, even if no partition has
 // it.
 func (c *Catalog) Policies() []Policy {

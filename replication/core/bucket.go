@@ -57,19 +57,7 @@ func (c *Core) SawClaim(serial uint64) {
 // MajoritySawClaim reports whether this node leads, and a majority of the voters have found the claim with this serial, which must not be 0.
 // The leader counts as one of them, because it has written the claim.
 func (c *Core) MajoritySawClaim(serial uint64) bool {
-	if c.err != nil || !c.leads() {
-		return false
-	}
-	majorityOf := func(voters []uint64) bool {
-		count := 0
-		for _, p := range peerIDs(voters) {
-			if p == c.st.self || c.membership.peer(p).report.SeenClaim == serial {
-				count++
-			}
-		}
-		return len(voters) == 0 || count > len(voters)/2
-	}
-	return c.solo != nil || majorityOf(c.conf().GetVoters()) && majorityOf(c.conf().GetVotersOutgoing())
+	return c.majorityReports(func(r *Report) bool { return r.SeenClaim == serial })
 }
 
 // noteCurrentClaim sets [Output.ClaimsChanged] if the log has another current claim than at the last call.

@@ -130,7 +130,7 @@ func (m *Message) Encode(reserve int) [][]byte {
 		b = field.AppendUvarints(b, r.First, r.Commit, r.End, r.Last, uint64(r.Clock), r.Compacted, r.Since, uint64(r.Room), r.Checkpoint)
 		b = field.AppendUvarints(b, r.Wanted, uint64(r.Wake), r.Purged)
 		b = append(b, byte(r.MaxLevel))
-		b = field.AppendUvarints(b, r.SeenClaim)
+		b = field.AppendUvarints(b, r.SeenClaim, r.Retention.Millis, r.Retention.Bytes, r.Retention.BucketKeepMillis)
 	case KindFetch, KindCopy:
 		b = field.AppendUvarints(b, m.FirstIndex, m.LastIndex)
 	case KindStored:
@@ -473,6 +473,7 @@ func (r *messageReader) report() Report {
 	}
 	s.Checkpoint, s.Wanted, s.Wake, s.Purged, s.MaxLevel = r.Uvarint(), r.Uvarint(), int64(r.Uvarint()), r.Uvarint(), catalog.Level(r.Byte())
 	s.SeenClaim = r.Uvarint()
+	s.Retention = RetentionLimits{Millis: r.Uvarint(), Bytes: r.Uvarint(), BucketKeepMillis: r.Uvarint()}
 	return s
 }
 

@@ -71,7 +71,7 @@ func goldenMessages() map[string]*Message {
 	report := message(KindReport)
 	report.Report = Report{First: 10, Commit: 300, End: 301, Last: 210, Clock: 1_800_000_005_000,
 		Cleaned:    Cleaned{Compacted: 150, Since: 30, Purged: 140, Room: RoomForReserved, Wanted: 205, Wake: 1_800_000_006_000},
-		Checkpoint: 120, MaxLevel: 1, SeenClaim: 9}
+		Checkpoint: 120, MaxLevel: 1, SeenClaim: 9, Retention: RetentionLimits{Millis: 3_600_000, Bytes: 1 << 30, BucketKeepMillis: 86_400_000}}
 	fetch := message(KindFetch)
 	fetch.FirstIndex, fetch.LastIndex = 200, 205
 	copyRequest := message(KindCopy)
@@ -160,7 +160,7 @@ func TestMessageFields(t *testing.T) {
 	}
 	require.Equal(t, 15, count(reflect.TypeFor[Message]()))
 	require.Equal(t, 7, count(reflect.TypeFor[Source]()))
-	require.Equal(t, 13, count(reflect.TypeFor[Report]())+count(reflect.TypeFor[Cleaned]())-2)
+	require.Equal(t, 14, count(reflect.TypeFor[Report]())+count(reflect.TypeFor[Cleaned]())-2)
 	require.Equal(t, 14, count(reflect.TypeFor[pb.Message]()))
 	require.Equal(t, 4, count(reflect.TypeFor[pb.Entry]()))
 	require.Equal(t, 5, count(reflect.TypeFor[pb.ConfState]()))
@@ -263,7 +263,7 @@ func someMessage(rng *rand.Rand) *Message {
 	case KindReport:
 		m.Report = Report{random(rng), random(rng), random(rng), random(rng), int64(random(rng)),
 			Cleaned{random(rng), random(rng), random(rng), Room(rng.IntN(3)), random(rng), int64(random(rng))},
-			random(rng), catalog.Level(rng.Uint32()), random(rng)}
+			random(rng), catalog.Level(rng.Uint32()), random(rng), RetentionLimits{random(rng), random(rng), random(rng)}}
 	case KindStored:
 		m.FirstIndex, m.LastIndex = random(rng), random(rng)
 		if rng.IntN(2) == 0 {

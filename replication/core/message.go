@@ -105,6 +105,7 @@ type Report struct {
 	Checkpoint uint64        // a repair needs a checkpoint that begins after this index, and permission to clean up to it; 0: none does
 	MaxLevel   catalog.Level // the highest format level that its program knows
 	SeenClaim  uint64        // see Core.SawClaim
+	Retention  RetentionLimits
 }
 
 // CatchUp reports whether the message brings old entries from the log, to a follower that is not in sync or for a

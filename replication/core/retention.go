@@ -98,9 +98,10 @@ func (r *retention) reported() Cleaned {
 // Expiry is what the node's cleaner must do next.
 type Expiry struct {
 	// Now is not 0 if this node leads. Then the cleaner must find the records that have expired at this time, in Unix
-	// milliseconds, and append the result with Settings: see [Append.Starts].
+	// milliseconds, and append the [Expiry.Permitted] part of the result with Settings: see [Append.Starts].
 	Now      int64
 	Settings uint64
+	disputed []catalog.Setting
 }
 
 // Compacted returns the part of the last report that is still valid after a restart.
@@ -128,6 +129,7 @@ func (c *Core) Clean(r Cleaned) (e Expiry) {
 	if c.err == nil && c.leads() && c.settled() {
 		e.Now, _, _ = c.Clocks()
 		e.Settings = c.catalog.AppliedSettings() + 1
+		e.disputed = c.disputedDefaults()
 	}
 	return e
 }
@@ -406,6 +408,6 @@ func (c *Core) reportNow() {
 	c.post(&Message{Kind: KindReport, To: c.leader.Node(), Report: Report{
 		First: c.log.FirstOffset(), Commit: c.log.EndOffset(), End: c.tail.last.Offset, Last: last,
 		Clock: c.retention.clock.read(), Cleaned: cleaned, Checkpoint: c.repairs.checkpoint, MaxLevel: catalog.MaxLevel,
-		SeenClaim: c.claims.seen,
+		SeenClaim: c.claims.seen, Retention: c.cfg.retentionLimits(),
 	}})
 }

@@ -28,6 +28,7 @@ func (c singleServer) Partitions() readpath.Reader {
 	return readpath.Reader{Log: c.log, Catalog: c.Catalog()}
 }
 func (c singleServer) Barrier(context.Context) (uint64, error)     { return c.log.EndOffset(), nil }
+func (singleServer) MayPruneBucket(context.Context) bool           { return true }
 func (singleServer) DiskTight() bool                               { return false }
 func (singleServer) Damaged(*storage.CorruptionError)              {}
 func (singleServer) SawClaim(context.Context, uint64)              {}

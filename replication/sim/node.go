@@ -403,6 +403,7 @@ func (n *node) clean() {
 		if err != nil && !n.diskFailed && !n.damaged && !n.mayFail(err) {
 			n.violated("node %d: find expired records: %v", n.id, err)
 		}
+		starts = e.Permitted(n.core.Catalog(), starts)
 		if len(starts) > 0 {
 			n.append(core.NewStarts(e.Settings, starts...), func(*core.Append) {})
 		}

@@ -139,6 +139,8 @@ func (n uploadNode) Term() uint64              { return stateNode(n).Term() }
 func (n uploadNode) Catalog() *catalog.Catalog { return n.core.Catalog() }
 func (n uploadNode) DiskTight() bool           { return n.room != core.RoomForAll }
 
+func (n uploadNode) MayPruneBucket(context.Context) bool { return n.core.MayPruneBucket() }
+
 func (n uploadNode) Damaged(e *storage.CorruptionError) {
 	n.later(0, func() {
 		n.core.Damaged(e)

@@ -105,3 +105,18 @@ func TestMissingObjectsAreCheckedAgain(t *testing.T) {
 		require.Zero(t, s.Status().Tier.Missing)
 	}
 }
+
+func TestShorterKeepThanTheMajorityDeletesNothing(t *testing.T) {
+	s := startTiered(t)
+	s.othersKeepMore = true
+	first := s.contents().Bases[0].Name
+	s.trimAll()
+	s.run(3 * DefaultKeep)
+	require.Equal(t, first, s.contents().Bases[0].Name)
+	require.Len(t, s.bucket.keys("tier/"), 1)
+
+	s.othersKeepMore = false
+	s.run(2 * DefaultKeep)
+	require.NotEqual(t, first, s.contents().Bases[0].Name)
+	require.Empty(t, s.bucket.keys("tier/"))
+}

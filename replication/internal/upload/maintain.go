@@ -114,11 +114,11 @@ func (u *Uploader) surveyPause() time.Duration {
 }
 
 // prune deletes what precedes the newest complete base that is older than Config.Keep. Without such a base it deletes nothing, because
-// objects that look unneeded may belong to a base whose manifest is missing.
+// objects that look unneeded may belong to a base whose manifest is missing. It also deletes nothing if the other nodes keep more.
 func (u *Uploader) prune(ctx context.Context, now time.Time) (restoreWindow, error) {
 	c, since := u.maintainer.contents, now.Add(-u.o.Keep)
 	first := firstNeeded(c, since, now)
-	if first < 0 {
+	if first < 0 || !u.o.Node.MayPruneBucket(ctx) {
 		return restoreWindow{}, nil
 	}
 	err := c.Prune(ctx, first, now)

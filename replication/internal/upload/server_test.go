@@ -145,8 +145,9 @@ type server struct {
 	log    *storage.Log
 	core   *core.Core
 	// outvoted makes the server behave like a leader whose followers do not see its bucket.
-	outvoted   bool
-	clockError time.Duration
+	outvoted       bool
+	othersKeepMore bool // its followers have a longer Config.Keep
+	clockError     time.Duration
 }
 
 func (s *server) Term() uint64              { return s.core.BasicStatus().Term }
@@ -155,6 +156,7 @@ func (s *server) Partitions() partition.Reader {
 	return partition.Reader{Log: s.log, Catalog: s.Catalog()}
 }
 func (s *server) MajoritySawClaim(context.Context, uint64) bool { return !s.outvoted }
+func (s *server) MayPruneBucket(context.Context) bool           { return !s.othersKeepMore }
 func (*server) Barrier(context.Context) (uint64, error)         { return 0, nil }
 func (*server) SawClaim(context.Context, uint64)                {}
 func (*server) DiskTight() bool                                 { return false }

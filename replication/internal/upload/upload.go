@@ -67,6 +67,7 @@ type Node interface {
 	Append(ctx context.Context, a *core.Append) error
 	SawClaim(ctx context.Context, serial uint64)
 	MajoritySawClaim(ctx context.Context, serial uint64) bool
+	MayPruneBucket(ctx context.Context) bool
 }
 
 // Options configure an [Uploader]. Bucket, Log, Node, Now, Random and Logger are required.

@@ -1,0 +1,78 @@
+package core
+
+import (
+	"slices"
+
+	"github.com/zue-log/zue/replication/catalog"
+)
+
+// Each node has its own configuration of how long data is kept, but the leader deletes for all nodes. So that a mistake on one node
+// cannot delete anything, the leader applies a limit only if a majority of the voters would delete at least as much.
+// docs/internals/retention-flags.md has the design.
+
+// RetentionLimits are the parts of a node's [Config] that delete data. 0 means no limit, so a node that has not reported yet agrees to nothing.
+type RetentionLimits struct {
+	Millis, Bytes    uint64 // the defaults of retention.ms and retention.bytes
+	BucketKeepMillis uint64
+}
+
+func (c *Config) retentionLimits() RetentionLimits {
+	limit := func(value int64) uint64 {
+		if value < 0 {
+			return 0
+		}
+		return uint64(max(value, 1))
+	}
+	return RetentionLimits{limit(c.Defaults.RetentionMillis), limit(c.Defaults.RetentionBytes), limit(c.BucketKeep.Milliseconds())}
+}
+
+// majorityReports reports whether this node leads, and forms a majority together with the voters whose last reports match.
+func (c *Core) majorityReports(matches func(*Report) bool) bool {
+	if c.err != nil || !c.leads() {
+		return false
+	}
+	majorityOf := func(voters []uint64) bool {
+		count := 0
+		for _, p := range peerIDs(voters) {
+			if p == c.st.self || matches(&c.membership.peer(p).report) {
+				count++
+			}
+		}
+		return len(voters) == 0 || count > len(voters)/2
+	}
+	return c.solo != nil || majorityOf(c.conf().GetVoters()) && majorityOf(c.conf().GetVotersOutgoing())
+}
+
+// majorityAgrees reports whether this leader may apply one of its limits.
+func (c *Core) majorityAgrees(limit func(RetentionLimits) uint64) bool {
+	own := limit(c.cfg.retentionLimits())
+	return own == 0 || c.majorityReports(func(r *Report) bool {
+		theirs := limit(r.Retention)
+		return theirs != 0 && theirs <= own
+	})
+}
+
+// MayPruneBucket reports whether this node leads, and a majority of the voters have its [Config.BucketKeep] or a shorter one.
+func (c *Core) MayPruneBucket() bool {
+	return c.majorityAgrees(func(l RetentionLimits) uint64 { return l.BucketKeepMillis })
+}
+
+// disputedDefaults returns the settings whose defaults this leader must not apply.
+func (c *Core) disputedDefaults() (disputed []catalog.Setting) {
+	if !c.majorityAgrees(func(l RetentionLimits) uint64 { return l.Millis }) {
+		disputed = append(disputed, catalog.RetentionMillis)
+	}
+	if !c.majorityAgrees(func(l RetentionLimits) uint64 { return l.Bytes }) {
+		disputed = append(disputed, catalog.RetentionBytes)
+	}
+	return disputed
+}
+
+// Permitted returns the starts that the leader may append, and reuses the slice. It leaves out the partitions that depend on a default
+// retention to which a majority of the voters have not agreed.
+func (e Expiry) Permitted(topics *catalog.Catalog, starts []catalog.Start) []catalog.Start {
+	for _, setting := range e.disputed {
+		starts = slices.DeleteFunc(starts, func(s catalog.Start) bool { return !topics.HasSetting(s.Partition, setting) })
+	}
+	return starts
+}
