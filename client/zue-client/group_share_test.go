@@ -1,13 +1,16 @@
 package main
 
 import (
+	"fmt"
 	"net"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	zueserver "github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/tests/harness"
 	"github.com/zue-log/zue/tests/harness/member"
 )
 
@@ -108,4 +111,34 @@ func TestFailedJobsThatWaitForTheirDeadLetters(t *testing.T) {
 		require.Contains(t, got.stderr, "has not written 1 dead letter yet", command)
 		require.NotContains(t, got.stdout, "no failed jobs", command)
 	}
+}
+
+func TestJobsOfAnAddedPartitionAreWatchedWithoutAWorker(t *testing.T) {
+	t.Parallel()
+	port, _ := startServer(t)
+	run := runOn(t, port)
+	for _, command := range []string{
+		"topic create jobs", "group reset g jobs --to 0 --create --share", "topic alter jobs --partitions 2", "produce jobs -p 1",
+		"topic trim jobs -p 1 --before 2 --yes",
+	} {
+		got := run("a\nb\nc\n", command)
+		require.Equal(t, exitOK, got.code, got.stderr)
+	}
+	harness.Eventually(t, "the report of the expired jobs", func() error {
+		if got := run("", "group failed g"); !strings.Contains(got.stdout, "0-1      expired") {
+			return fmt.Errorf("%v", got)
+		}
+		return nil
+	})
+	require.Contains(t, run("", "group describe g --json").stdout, `"offset":2,"lag":1`)
+}
+
+func TestResetDoesNotHideExpiredJobs(t *testing.T) {
+	t.Parallel()
+	port, _ := startServer(t, "a", "b", "c")
+	run := runOn(t, port)
+	for _, command := range []string{"group reset g default --to 0 --create --share", "topic trim default --before 2 --yes", "group reset g --to earliest"} {
+		require.Equal(t, exitOK, run("", command).code, command)
+	}
+	require.Contains(t, run("", "group failed g").stdout, "0-1      expired")
 }

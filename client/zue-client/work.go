@@ -16,6 +16,7 @@ import (
 
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/recordtext"
+	"github.com/zue-log/zue/internal/units"
 )
 
 const (
@@ -119,6 +120,7 @@ type queueWorker struct {
 	groupExists    bool
 	lostResponseAt time.Time // of the last receive that may have locked records without returning them
 	expectsMore    bool      // the last response had no records, but the group will deliver some later
+	locked         int       // records that had a lock at the last response
 }
 
 // work runs jobs until ctx ends, a job fails, or the options say so. It then waits for the running ones.
@@ -166,6 +168,7 @@ func (a *app) work(ctx context.Context, s server, o workOptions) (err error) {
 		}
 		if len(jobs) == 0 && !w.waits() {
 			if running == 0 {
+				w.warnOfLocks()
 				break
 			}
 			awaitJob() // it may release its record
@@ -175,6 +178,13 @@ func (a *app) work(ctx context.Context, s server, o workOptions) (err error) {
 		awaitJob()
 	}
 	return err
+}
+
+// warnOfLocks says that the queue only looks empty. The locks may belong to a worker that has crashed.
+func (w *queueWorker) warnOfLocks() {
+	if w.locked > 0 {
+		w.app.warn("other workers have locked %s: if they fail, the group delivers these jobs again", units.Count(w.locked, "record"))
+	}
 }
 
 // waits reports whether the worker waits for further records.
@@ -221,6 +231,7 @@ func (w *queueWorker) receive(ctx context.Context, limit uint64) (jobs []job, er
 		w.patient = true
 	}
 	w.groupExists = true
+	w.locked = answer.Locked
 	lock := time.Duration(answer.LockMillis) * time.Millisecond
 	// The locks of a lost response begin again when a new leader is elected, which takes at most --timeout.
 	mayOwnLocks := answer.Locked > 0 && time.Since(w.lostResponseAt) < lock+w.app.timeout

@@ -72,3 +72,38 @@ func TestWorkStopsIfItsGroupIsDeleted(t *testing.T) {
 	require.Equal(t, "a", got.stdout)
 	require.Contains(t, got.stderr, "the share group was deleted")
 }
+
+// The group would begin at the end of the new topic, and skip its jobs without a word.
+func TestWorkStopsIfItsTopicIsCreatedAgain(t *testing.T) {
+	t.Parallel()
+	port, _ := startServer(t)
+	mustRun := func(commands ...string) {
+		for _, command := range commands {
+			require.Equal(t, exitOK, runOn(t, port)("job\n", command).code, command)
+		}
+	}
+	mustRun("topic create jobs", "produce jobs", "group reset g jobs --to 0 --create --share")
+	gate, open := newGate(t)
+	w := &runningWork{code: make(chan int, 1)}
+	args := []string{"work", "jobs", "-g", "g", "--until-empty", "--nodes", "127.0.0.1:" + port, "--", "sh", "-c", gate}
+	go func() { w.code <- run(t.Context(), args, nil, &w.stdout, &w.stderr) }()
+	awaitText(t, &w.stderr, "waiting")
+	mustRun("topic delete jobs --yes", "topic create jobs", "produce jobs")
+	open(1)
+	got := w.wait()
+	require.Equal(t, exitFailed, got.code)
+	require.Contains(t, got.stderr, "has no position in topic")
+}
+
+func TestWorkUntilEmptyMentionsTheLocksOfOthers(t *testing.T) {
+	t.Parallel()
+	port, _ := startServer(t, "a")
+	gate, open := newGate(t)
+	other := startWork(t.Context(), "127.0.0.1:"+port, "--from start -n 1", gate)
+	awaitText(t, &other.stderr, "waiting")
+	got := drain(t, port, "", "cat")
+	open(1)
+	require.Equal(t, exitOK, other.wait().code)
+	require.Equal(t, exitOK, got.code)
+	require.Contains(t, got.stderr, "other workers have locked 1 record")
+}

@@ -122,8 +122,12 @@ func (w *queueWorker) handleFailure(ctx context.Context, j *job, cause error) er
 	case streak.neverWorked && errors.As(cause, new(lastingError)):
 		return w.abandon(ctx, j, fmt.Errorf("%v: %v; the jobs remain in the queue: fix the command", j, cause))
 	case w.untilEmpty && streak.outlasts(w.giveUpAfter):
-		return w.abandon(ctx, j, fmt.Errorf("the command has failed %s in a row, last with %v; the jobs remain in the queue: "+
-			"fix the command, or add --count-all-failures if the jobs are at fault", units.Count(streak.failures, "time"), cause))
+		remain := "the jobs remain in the queue"
+		if !streak.neverWorked { // the first failures of the streak have counted
+			remain += `, except those that "zue-client group failed" lists`
+		}
+		return w.abandon(ctx, j, fmt.Errorf("the command has failed %s in a row, last with %v; %s: "+
+			"fix the command, or add --count-all-failures if the jobs are at fault", units.Count(streak.failures, "time"), cause, remain))
 	case streak.spares(j):
 		w.app.warn("%v: %v: the command may be broken, so this delivery does not count", j, cause)
 		return w.postpone(ctx, j, max(j.backoff, streak.delay()))

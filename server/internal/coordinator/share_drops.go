@@ -1,10 +1,12 @@
 package coordinator
 
 import (
+	"cmp"
 	"maps"
 	"sync"
 	"time"
 
+	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/share"
 	"github.com/zue-log/zue/server/internal/txn"
@@ -66,12 +68,50 @@ func (c *Coordinator) DroppedJobs() map[string]int {
 
 // watchDrops finds the jobs that expire while no worker runs, and logs all dropped jobs, until the server stops.
 func (c *Coordinator) watchDrops() {
+	type version struct{ term, topics uint64 }
+	var covered version // at this version, each group had queues in all added partitions
 	for limit.Sleep(c.broker.Limits.Stopping, dropInterval) == nil {
-		for _, group := range peek(c, func(m *txn.Machine, _ time.Time) []string { return m.Shares.Names() }) {
+		current := version{c.broker.Node.Term(), c.broker.Node.Catalog().TopicsVersion()}
+		groups := peek(c, func(m *txn.Machine, _ time.Time) []string { return m.Shares.Names() })
+		complete := len(groups) > 0 // otherwise the machine may not be loaded yet
+		for _, group := range groups {
+			if current != covered && c.startAddedQueues(group) != nil {
+				complete = false
+			}
 			c.expireJobs(group)
+		}
+		if complete {
+			covered = current
 		}
 		c.logDrops()
 	}
+}
+
+// startAddedQueues begins a group's queues in the partitions that were added to its topics. Without a queue, the jobs of such a partition
+// would show in no lag, and could expire without a report.
+func (c *Coordinator) startAddedQueues(group string) error {
+	system := c.broker.System()
+	topics := map[string]bool{}
+	for _, number := range peek(c, func(m *txn.Machine, _ time.Time) []uint32 { return m.Shares.Partitions(group) }) {
+		name, _, _ := system.PartitionName(number)
+		topics[name] = true
+	}
+	for name := range topics {
+		topic, _ := c.broker.Node.Catalog().Lookup(name) // it is empty if the topic was just deleted
+		for peek(c, func(m *txn.Machine, _ time.Time) bool { return len(m.Shares.Added(group, topic.Partitions)) > 0 }) {
+			var refused error
+			err := c.runner.Write(c.broker.Limits.Stopping, func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
+				if added := m.Shares.Added(group, topic.Partitions); len(added) > 0 { // so the group exists, and keeps its owner
+					change, refused = m.Shares.Start(now, group, "", added)
+				}
+				return change, nil
+			})
+			if err := cmp.Or(err, refused); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // expireJobs drops the jobs of a group that are before the log start offsets.

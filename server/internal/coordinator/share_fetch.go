@@ -291,7 +291,9 @@ func (f *shareFetch) startQueues(missing []int, settings *share.Settings) error 
 		}
 		offset := bounds.Until(settings)
 		switch {
-		case reset.Earliest || p.Ref.Index() >= width:
+		case p.Ref.Index() >= width:
+			offset = 0 // all records of an added partition are jobs, so those before its log start offset have expired
+		case reset.Earliest:
 			offset = bounds.Start
 		case reset.Age != nil && p.Err == nil:
 			searches = append(searches, queueSearch{p, share.Position{Partition: bounds.Number, Width: int32(len(topic.Partitions))}})

@@ -130,6 +130,7 @@ func (c *Coordinator) MoveQueues(caller *broker.Caller, group string, offsets []
 	for more := true; more; more = len(positions) > 0 {
 		part := positions[:min(len(positions), share.MaxMoves(group))]
 		err := c.write(caller, wire.RightRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+			m.Shares.Expire(group, c.logStart) // the move would hide the jobs that have expired since the last search
 			return m.Shares.Move(now, group, caller.Meter.Owner(), part)
 		})
 		if err != nil {

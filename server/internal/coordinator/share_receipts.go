@@ -41,7 +41,7 @@ type queueRequests struct {
 type Receive struct {
 	Group, Topic string
 	MaxRecords   int
-	// Reset and Existing are as in [ShareFetch].
+	// Reset and Existing are as in [ShareFetch]. Existing also requires that the group has begun to read the topic.
 	Reset    *share.Reset
 	Existing bool
 	// Wait is how long the request waits for a record. A follower does not send it to the leader, but waits itself.
@@ -135,6 +135,9 @@ func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, e
 	t, err := caller.FindTopic(r.Topic)
 	if err = cmp.Or(err, caller.Meter.Take(len(t.Partitions)*sharePartitionMemory)); err != nil {
 		return got, err
+	}
+	if r.Existing && peek(c, func(m *txn.Machine, _ time.Time) bool { return !m.Shares.Reads(r.Group, t.Partitions) }) {
+		return got, fault.New(fault.UnknownGroup, "the share group was deleted, or has no position in topic %q, which may have been created again", r.Topic)
 	}
 	f := ShareFetch{
 		Group: r.Group, Holder: share.Holder{Name: rand.Text(), Receipts: true}, MaxRecords: r.MaxRecords, MaxBytes: maxShareBytes,

@@ -2,6 +2,7 @@ package share
 
 import (
 	"math"
+	"slices"
 	"time"
 
 	"github.com/zue-log/zue/replication/statelog"
@@ -101,6 +102,22 @@ func (m *Machine) Width(name string, partitions []uint32) int32 {
 		}
 	}
 	return width
+}
+
+// Reads reports whether a group has a queue in one of these partitions.
+func (m *Machine) Reads(name string, partitions []uint32) bool {
+	return slices.ContainsFunc(partitions, func(p uint32) bool { return m.queue(name, p) != nil })
+}
+
+// Added returns positions at offset 0 for up to MaxQueues partitions that were added to a topic after the group began to read it, and
+// that have no queue yet. partitions is as for [Machine.Width].
+func (m *Machine) Added(name string, partitions []uint32) (added []Position) {
+	for i := int(m.Width(name, partitions)); i < len(partitions) && len(added) < MaxQueues; i++ {
+		if m.queue(name, partitions[i]) == nil {
+			added = append(added, Position{Partition: partitions[i], Width: int32(len(partitions))})
+		}
+	}
+	return added
 }
 
 // Remove deletes up to MaxQueues queues of a group, whose partitions match. It reports whether further queues match. The error is like that of
