@@ -69,7 +69,10 @@ func (s *Store) Claim(ctx context.Context, name string, m scram.Mechanism) (Iden
 	}
 	// Clients do not retry after "no users", so the node must be sure that it has not missed the first one.
 	if s.mayHaveUsers() && !s.LoginRequired() {
-		if err := s.catchUp(ctx, CatchUpWait); err != nil {
+		if _, err := s.Table(ctx, CatchUpWait); err != nil { // a joining node refuses without the longer wait
+			return Identity{}, err
+		}
+		if err := s.catchUp(ctx, noUsersWait); err != nil {
 			return Identity{}, err
 		}
 	}

@@ -28,9 +28,11 @@ const (
 	// LoginRequiredFile is a file in the data directory. If it exists, clients must log in, even if the log shows no users.
 	// The server writes it when it sees users. It has their version as a decimal number, or is empty.
 	LoginRequiredFile = "login-required"
-	// CatchUpWait is how long a request waits for a node that may not have the newest users. A follower needs two round trips
-	// to find that out.
-	CatchUpWait = time.Second
+	// CatchUpWait is how long a request waits for a node that may not have the newest users. It is short, because each request to a
+	// joining node waits this long, even one for its status. On a slow link, the node catches up in the background.
+	CatchUpWait = 200 * time.Millisecond
+	// noUsersWait is how long a node may take to confirm that its cluster has no users. A follower needs two round trips.
+	noUsersWait = time.Second
 )
 
 var (
