@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"math"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -165,4 +166,15 @@ func TestSpill(t *testing.T) {
 		return nil, false
 	})
 	require.True(t, string(AppendJSON(nil, r, TextValues)) == string(text)+string(rest)+"}\n")
+}
+
+func TestDeepValuesStayStrings(t *testing.T) {
+	nested := func(depth int) string { return strings.Repeat("[", depth) + strings.Repeat("]", depth) }
+	for value, want := range map[string]bool{
+		nested(50): true, nested(51): false, nested(9999): false, "[" + nested(49) + "," + nested(49) + "]": true, `["` + nested(99) + `"]`: true,
+	} {
+		stored := []byte(value)
+		require.Equal(t, want, embeddable(stored), "%.110s", value)
+		require.Equal(t, value, string(stored))
+	}
 }

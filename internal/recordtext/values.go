@@ -26,7 +26,25 @@ func embeddable(value jsontext.Value) bool {
 	if kind := value.Kind(); kind == '"' || kind == 'n' {
 		return false
 	}
-	return value.IsValid(jsontext.AllowDuplicateNames(len(value) > maxCheckedForRepeats))
+	return value.IsValid(jsontext.AllowDuplicateNames(len(value) > maxCheckedForRepeats)) && !tooDeep(value)
+}
+
+// maxEmbeddedDepth limits the nesting of an embedded value, so that one record cannot make a whole response unreadable. The strictest
+// common parser, that of .NET, accepts 64 levels, including those of the response.
+const maxEmbeddedDepth = 50
+
+// tooDeep reports whether valid JSON is nested deeper than maxEmbeddedDepth.
+func tooDeep(value []byte) bool {
+	if bytes.Count(value, []byte("["))+bytes.Count(value, []byte("{")) <= maxEmbeddedDepth {
+		return false
+	}
+	decoder := jsontext.NewDecoder(bytes.NewBuffer(value), jsontext.AllowDuplicateNames(true))
+	for decoder.StackDepth() <= maxEmbeddedDepth {
+		if _, err := decoder.ReadToken(); err != nil {
+			return false
+		}
+	}
+	return true
 }
 
 // appendValueMembers appends the members for the value of a record.
