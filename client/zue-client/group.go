@@ -53,14 +53,16 @@ func (a *app) admin(cmd *cobra.Command, do func(ctx context.Context, c *kadm.Cli
 	return cmd
 }
 
-// withKafka connects with Kafka's protocol and calls do, whose requests share one timeout.
-func (a *app) withKafka(ctx context.Context, s server, do func(ctx context.Context, c *kgo.Client) error) error {
-	c, err := a.dialKafka(a.limit(ctx), s)
+// withKafka connects with Kafka's protocol and calls do, whose context ends when no node has responded for --timeout.
+func (a *app) withKafka(parent context.Context, s server, do func(ctx context.Context, c *kgo.Client) error) error {
+	ctx, stop := withStallTimeout(parent, a.timeout)
+	defer stop()
+	c, err := a.dialKafka(a.limit(parent), s, kgo.WithHooks(ctx))
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	return do(a.limit(ctx), c)
+	return do(ctx, c)
 }
 
 // dialKafka connects with Kafka's protocol.

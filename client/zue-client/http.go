@@ -21,6 +21,10 @@ import (
 // maxAnswerBytes limits the body of an answer. JSON can make a record six times as long.
 const maxAnswerBytes = 256 << 20
 
+// minUploadRate is the slowest link, in bytes per second, for which a request gets enough time. The client cannot watch the progress of
+// an upload, because the buffers of the network take megabytes at once.
+const minUploadRate = 128 << 10
+
 var (
 	// errUnavailable is wrapped by the error of a call that no node has served within --timeout.
 	errUnavailable = errors.New("gave up")
@@ -108,14 +112,15 @@ func isFinal(err error) bool {
 	return badTLS || errors.Is(err, errNoHTTP) || errors.Is(err, errPlainPassword)
 }
 
-func (c *httpClient) attempt(ctx context.Context, node string, call *httpCall) error {
-	ctx, cancel := context.WithTimeout(ctx, call.wait+c.app.attemptTimeout())
-	defer cancel()
-	request, err := c.newRequest(ctx, node, call)
+func (c *httpClient) attempt(parent context.Context, node string, call *httpCall) error {
+	request, err := c.newRequest(parent, node, call)
 	if err != nil {
 		return err
 	}
-	response, err := c.transport.RoundTrip(request)
+	upload := time.Duration(request.ContentLength) * time.Second / minUploadRate
+	ctx, stop := withStallTimeout(parent, upload+call.wait+c.app.attemptTimeout())
+	defer stop()
+	response, err := c.transport.RoundTrip(request.WithContext(ctx))
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):
 		return errors.New("the node does not answer")
@@ -125,7 +130,7 @@ func (c *httpClient) attempt(ctx context.Context, node string, call *httpCall) e
 		return err
 	}
 	defer response.Body.Close()
-	body, err := io.ReadAll(io.LimitReader(response.Body, maxAnswerBytes))
+	body, err := io.ReadAll(io.LimitReader(progressReader{response.Body, ctx}, maxAnswerBytes))
 	switch {
 	case err != nil:
 		return err

@@ -176,7 +176,7 @@ func (w *waiter) same(state string) time.Duration {
 func (a *app) checkNewcomer(ctx context.Context, sv *survey, n newcomer) (*client.Status, error) {
 	_, port, _ := net.SplitHostPort(n.address)
 	start := fmt.Sprintf("zue-server --join %d %s <data_dir>", n.node, port)
-	st, err := a.statusAt(ctx, n.address)
+	st, err := a.statusAt(ctx, n.address, a.timeout)
 	switch id := sv.anyStatus().Cluster.ID; {
 	case isCode(err, wire.CodeUnauthenticated): // not wrapped, because the usual hint about passwords would mislead
 		return nil, fmt.Errorf("the server at %s refuses this client (%v): with users, all nodes need the same --cluster-secret-file", n.address, err)

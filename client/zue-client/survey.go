@@ -15,7 +15,7 @@ import (
 )
 
 // surveyTimeout limits how long status waits for each node that the user did not name. A shorter --timeout wins.
-// A joining node can need two connections, each of which takes six round trips with TLS and authentication.
+// It applies to each connection, which takes six round trips with TLS and authentication.
 const surveyTimeout = 3 * time.Second
 
 // survey holds the statuses of all nodes of a cluster.
@@ -89,7 +89,7 @@ func (a *app) ask(ctx context.Context, n *health.Node, cluster string) error {
 	if n.Address == "" {
 		return errors.New("it has announced no external address")
 	}
-	st, err := a.statusAt(ctx, n.Address)
+	st, err := a.statusAt(ctx, n.Address, min(a.timeout, surveyTimeout))
 	switch {
 	case err != nil:
 		return err
@@ -103,14 +103,14 @@ func (a *app) ask(ctx context.Context, n *health.Node, cluster string) error {
 }
 
 // statusAt gets the status of the server at an address.
-func (a *app) statusAt(ctx context.Context, address string) (*client.Status, error) {
-	timeout := min(a.timeout, surveyTimeout)
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
+func (a *app) statusAt(parent context.Context, address string, timeout time.Duration) (*client.Status, error) {
+	ctx, stop := withStallTimeout(parent, timeout)
+	defer stop()
 	o := a.login.options(client.Options{NoRetry: true, DialTimeout: timeout, StallTimeout: timeout})
 	c, err := client.Dial(ctx, []string{address}, o)
 	if isCode(err, wire.CodeOverloaded) && o.User != "" { // a new node cannot check logins, and tells its status to all
 		o.User, o.Password = "", ""
+		ctx.progress()
 		c, err = client.Dial(ctx, []string{address}, o)
 	}
 	if err != nil {

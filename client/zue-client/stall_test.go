@@ -1,0 +1,64 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+func TestStallTimeout(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, stop := withStallTimeout(t.Context(), 10*time.Second)
+		defer stop()
+		derived, cancel := context.WithCancel(ctx)
+		defer cancel()
+		var hook kgo.HookBrokerRead = ctx
+		for range 10 {
+			require.NoError(t, pause(derived, 9*time.Second))
+			hook.OnBrokerRead(kgo.BrokerMetadata{}, 0, 0, 0, 0, nil)
+		}
+		require.Error(t, pause(derived, 11*time.Second))
+		require.Equal(t, context.DeadlineExceeded, derived.Err())
+	})
+}
+
+// Each interrupted response would use up a delivery of the job that it carries.
+func TestHTTPCallOutlastsANarrowLink(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const bytesPerSecond = 200_000
+		large := strings.Repeat("x", 20*bytesPerSecond)
+		near, far := net.Pipe()
+		var echo sync.WaitGroup
+		defer echo.Wait()
+		echo.Go(func() {
+			defer far.Close()
+			request, err := http.ReadRequest(bufio.NewReader(far))
+			if err != nil {
+				return
+			}
+			body, err := io.ReadAll(request.Body) // into the buffers of the network
+			time.Sleep(20 * time.Second)
+			fmt.Fprint(far, "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n")
+			for rest := strings.NewReader(string(body)); err == nil; time.Sleep(2 * time.Second) {
+				_, err = io.CopyN(far, rest, bytesPerSecond/2)
+			}
+		})
+		c := (&app{timeout: defaultTimeout}).newHTTPClient(server{})
+		defer c.close()
+		c.transport.DialContext = func(context.Context, string, string) (net.Conn, error) { return near, nil }
+		var got string
+		require.NoError(t, c.attempt(t.Context(), "node:1", &httpCall{method: http.MethodPost, path: "/", body: large, answer: &got}))
+		require.Equal(t, len(large), len(got))
+	})
+}
