@@ -34,7 +34,7 @@ var cheatSheet = map[string]string{
 	"read a span of time":                      `a book\na lamp\n`,
 	"choose what to print":                     `orders/0 17=a book \norders/0 17=a lamp source=shop\n`,
 	"find the last value of a key":             `a lamp\n`,
-	"copy records through JSON":                `{"topic":"default","records":12,.*\n`,
+	"copy records through JSON":                `zue-client: line \d+ names partition [12], which topic "default" does not have.*\n{"topic":"default","records":12,.*\n`,
 	"read in a group":                          `1\n2\n3\n`,
 	"list groups":                              `group +type +state +members +lag\nbilling +classic +Empty +0 +9\n`,
 	"show the lag of a group":                  `billing has 0 members.*\n\ntopic +partition +committed +end +lag +member\n(orders .*\n){3}`,
