@@ -71,6 +71,12 @@ type httpCall struct {
 	body, answer any           // JSON; each may be nil
 	wait         time.Duration // how long the server may hold the request
 	onFailure    func()        // is called after each attempt that may have had an effect, but has no result; may be nil
+
+	encoded []byte // the body; httpClient.call sets it
+}
+
+func (c *httpCall) uploadTime() time.Duration {
+	return time.Duration(len(c.encoded)) * time.Second / minUploadRate
 }
 
 // httpRefusal is an answer with another status than 200.
@@ -85,7 +91,10 @@ func (r *httpRefusal) Error() string { return r.Detail }
 // call sends a request to one node after the other, until one serves or refuses it, --timeout has passed, or ctx ends. The end of ctx
 // does not interrupt an attempt, because its answer may have locked records.
 func (c *httpClient) call(ctx context.Context, call httpCall) error {
-	retrying, cancel := context.WithTimeout(ctx, c.app.timeout)
+	if call.body != nil {
+		call.encoded = jsonLine(call.body)
+	}
+	retrying, cancel := context.WithTimeout(ctx, call.uploadTime()+c.app.timeout)
 	defer cancel()
 	for {
 		i := c.current.Load()
@@ -113,14 +122,13 @@ func isFinal(err error) bool {
 }
 
 func (c *httpClient) attempt(parent context.Context, node string, call *httpCall) error {
-	request, err := c.newRequest(parent, node, call)
+	ctx, stop := withStallTimeout(parent, call.uploadTime()+call.wait+c.app.attemptTimeout())
+	defer stop()
+	request, err := c.newRequest(ctx, node, call)
 	if err != nil {
 		return err
 	}
-	upload := time.Duration(request.ContentLength) * time.Second / minUploadRate
-	ctx, stop := withStallTimeout(parent, upload+call.wait+c.app.attemptTimeout())
-	defer stop()
-	response, err := c.transport.RoundTrip(request.WithContext(ctx))
+	response, err := c.transport.RoundTrip(request)
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):
 		return errors.New("the node does not answer")
@@ -149,11 +157,7 @@ func (c *httpClient) newRequest(ctx context.Context, node string, call *httpCall
 	if login.tls != nil {
 		scheme = "https://"
 	}
-	var body []byte
-	if call.body != nil {
-		body = jsonLine(call.body)
-	}
-	request, err := http.NewRequestWithContext(ctx, call.method, scheme+node+call.path, bytes.NewReader(body))
+	request, err := http.NewRequestWithContext(ctx, call.method, scheme+node+call.path, bytes.NewReader(call.encoded))
 	if err != nil {
 		return nil, err
 	}

@@ -54,11 +54,17 @@ func TestHTTPCallOutlastsANarrowLink(t *testing.T) {
 				_, err = io.CopyN(far, rest, bytesPerSecond/2)
 			}
 		})
-		c := (&app{timeout: defaultTimeout}).newHTTPClient(server{})
+		c := (&app{timeout: defaultTimeout}).newHTTPClient(server{nodes: []string{"frozen:1", "narrow:1"}})
 		defer c.close()
-		c.transport.DialContext = func(context.Context, string, string) (net.Conn, error) { return near, nil }
+		c.transport.DialContext = func(_ context.Context, _, address string) (net.Conn, error) {
+			if address == "frozen:1" {
+				unread, _ := net.Pipe()
+				return unread, nil
+			}
+			return near, nil
+		}
 		var got string
-		require.NoError(t, c.attempt(t.Context(), "node:1", &httpCall{method: http.MethodPost, path: "/", body: large, answer: &got}))
+		require.NoError(t, c.call(t.Context(), httpCall{method: http.MethodPost, path: "/", body: large, answer: &got}))
 		require.Equal(t, len(large), len(got))
 	})
 }

@@ -26,7 +26,7 @@ type (
 		Wait  string `json:"wait,omitempty" nullable:"true" pattern:"^[0-9]{1,6}([.][0-9]{1,3})?(ms|s|m)?$" patternDescription:"a duration such as 30s or 500ms" doc:"How long to wait for the first record, such as 30s or 500ms. At most a minute counts."`
 		From  string `json:"from,omitempty" nullable:"true" enum:"start,end" doc:"Where the group begins if it has never read the topic. The default is its setting share.auto.offset.reset, which is the end unless it was changed."`
 
-		Existing bool `json:"existing,omitempty" nullable:"true" doc:"Fail with 404 unless the group already reads the topic. Set it after the first response, so that a deleted group does not begin again."`
+		Existing bool `json:"existing,omitempty" nullable:"true" doc:"Fail with 404 unless the group already reads the topic. Set it after the first response for this topic, so that a deleted group does not begin again."`
 	}
 
 	// received is the answer to a receive. Only the OpenAPI description uses this type: see receive.
