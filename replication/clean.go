@@ -97,6 +97,7 @@ func (n *Node) expire(ctx context.Context) error {
 	if e.Now == 0 {
 		return nil
 	}
+	n.noteDisputes(e)
 	starts, err := n.cleaner.Expired(e.Now)
 	if err != nil {
 		return err
@@ -106,6 +107,19 @@ func (n *Node) expire(ctx context.Context) error {
 		_ = n.Append(ctx, core.NewStarts(e.Settings, part...))
 	}
 	return nil
+}
+
+// noteDisputes tells the uploader and the operator about the retention limits for which this leader has no majority.
+func (n *Node) noteDisputes(e core.Expiry) {
+	if n.uploader != nil {
+		n.uploader.DisputeKeep(e.KeepDisputed)
+	}
+	disputed := len(e.Disputed) > 0 || e.KeepDisputed
+	if disputed && !n.retentionDisputed {
+		n.opts.Logger.Warn("retention waits, because no majority of the nodes has confirmed this node's limits: use the same flags on all nodes",
+			"defaults", e.Disputed, "bucket_keep", e.KeepDisputed)
+	}
+	n.retentionDisputed = disputed
 }
 
 // checkDisk tells the core how much room the disk has, and returns that. The caller holds coreLock.

@@ -142,6 +142,8 @@ type Node struct {
 	logged      core.BasicStatus // last status that was logged
 
 	nextDiskCheck int64 // value of limiter.appended at which checkDisk is due
+
+	retentionDisputed bool // was logged; only expire uses it
 }
 
 // Start starts a node. Its log must stay open until Stop has returned. Start returns an error for invalid options, and
@@ -169,9 +171,10 @@ func Start(o Options) (*Node, error) {
 	if o.MemoryBytes < MinMemoryBytes {
 		return nil, fmt.Errorf("replication: MemoryBytes %d: must be at least %d", o.MemoryBytes, MinMemoryBytes)
 	}
-	o.Core.BucketKeep = cmp.Or(o.Backup.Keep, upload.DefaultKeep)
 	var n *Node
+	o.Core.BucketKeep = -time.Second
 	if o.Backup.Bucket != nil {
+		o.Core.BucketKeep = cmp.Or(o.Backup.Keep, upload.DefaultKeep)
 		o.Core.Hold = func() uint64 { return n.uploader.Hold() }
 	}
 	c, err := core.New(o.Core)

@@ -146,6 +146,7 @@ func TestRetentionFlagNeedsAMajority(t *testing.T) {
 			expiredByDefault := fill("orders", nil)
 			k.eventually("the retention of a topic with its own settings", fill("logs", client.Settings{"retention.ms": "1", "retention.bytes": "-1"}))
 			require.Error(t, expiredByDefault(), "the flag of one node has deleted records")
+			require.Contains(t, leader.log.String(), "retention waits")
 
 			k.changeOptions(setFlag)
 			k.nodes[1].stop()

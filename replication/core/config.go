@@ -59,7 +59,7 @@ type Config struct {
 	// Defaults is how long records are kept in topics without settings of their own. The zero value means
 	// catalog.DefaultPolicy. A leader applies its retention only if a majority of the voters have the same or a shorter one.
 	Defaults catalog.Policy
-	// BucketKeep is how far back this node wants restores from a bucket to go: see [Core.MayPruneBucket].
+	// BucketKeep is how far back this node wants restores from a bucket to go: see [Core.MayPruneBucket]. Negative: it has no bucket.
 	BucketKeep time.Duration
 	// ReservedTopics are the topics that the caller itself relies on. They take records for longer when the disks fill: see
 	// [Room]. Other topics cannot keep them from being compacted.

@@ -101,7 +101,9 @@ type Expiry struct {
 	// milliseconds, and append the [Expiry.Permitted] part of the result with Settings: see [Append.Starts].
 	Now      int64
 	Settings uint64
-	disputed []catalog.Setting
+	// Disputed has the settings whose defaults this leader must not apply, and KeepDisputed says the same of Config.BucketKeep.
+	Disputed     []catalog.Setting
+	KeepDisputed bool
 }
 
 // Compacted returns the part of the last report that is still valid after a restart.
@@ -129,7 +131,8 @@ func (c *Core) Clean(r Cleaned) (e Expiry) {
 	if c.err == nil && c.leads() && c.settled() {
 		e.Now, _, _ = c.Clocks()
 		e.Settings = c.catalog.AppliedSettings() + 1
-		e.disputed = c.disputedDefaults()
+		e.Disputed = c.disputedDefaults()
+		e.KeepDisputed = !c.MayPruneBucket()
 	}
 	return e
 }

@@ -120,3 +120,15 @@ func TestShorterKeepThanTheMajorityDeletesNothing(t *testing.T) {
 	require.NotEqual(t, first, s.contents().Bases[0].Name)
 	require.Empty(t, s.bucket.keys("tier/"))
 }
+
+func TestDisputedKeepDoesNotShortenTheHold(t *testing.T) {
+	s := startTiered(t)
+	s.o.Keep = 30 * time.Minute
+	s.DisputeKeep(true)
+	s.bucket.fail("put ")
+	s.appendRecord()
+	s.run(time.Hour)
+	require.True(t, s.Status().HoldsCleaning)
+	s.DisputeKeep(false)
+	require.False(t, s.Status().HoldsCleaning)
+}

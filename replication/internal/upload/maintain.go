@@ -72,7 +72,7 @@ func (u *Uploader) Maintain(ctx context.Context) {
 
 func (u *Uploader) maintain(ctx context.Context, p progress) error {
 	m, log := &u.maintainer, u.o.Log.Metrics()
-	pause := min(u.o.Keep/surveysPerKeep, maxSurveyPause)
+	pause := min(u.keep()/surveysPerKeep, maxSurveyPause)
 	surveyDue := m.contents == nil || m.wantedSurveys != p.wantedSurveys || u.o.Now()-m.surveyed >= u.surveyPause()
 	if !surveyDue && p.gap == 0 {
 		if u.o.Now()-m.based < pause/basesPerSurvey || log.Bytes-m.appended <= uint64(log.EntryBytes) {
@@ -106,7 +106,7 @@ func (u *Uploader) maintain(ctx context.Context, p progress) error {
 
 // surveyPause returns the time between two surveys. The scrub learns of new objects from them, so a short scrub interval shortens it.
 func (u *Uploader) surveyPause() time.Duration {
-	pause := min(u.o.Keep/surveysPerKeep, maxSurveyPause)
+	pause := min(u.keep()/surveysPerKeep, maxSurveyPause)
 	if u.o.ScrubInterval > 0 {
 		return min(pause, u.o.ScrubInterval)
 	}

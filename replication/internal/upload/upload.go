@@ -111,6 +111,8 @@ type Uploader struct {
 	tierer     tierer     // belongs to Tier
 	follower   follower   // belongs to Tier
 	scrubber   scrubber   // belongs to Scrub
+
+	keepDisputed atomic.Bool
 }
 
 // progress says how far the log is in the bucket.
@@ -260,13 +262,25 @@ func (u *Uploader) Status() Status {
 	return st
 }
 
+// DisputeKeep says whether a majority of the nodes keep backups for longer than Config.Keep. It may be called at any time.
+func (u *Uploader) DisputeKeep(disputed bool) { u.keepDisputed.Store(disputed) }
+
+// keep returns the value of Config.Keep from which pauses are derived. A value that is too short by mistake must neither end the hold
+// on cleaning early, nor cause frequent base backups, which nothing would delete.
+func (u *Uploader) keep() time.Duration {
+	if u.keepDisputed.Load() {
+		return max(u.o.Keep, DefaultKeep)
+	}
+	return u.o.Keep
+}
+
 // Hold returns the index after which the members must not clean, or math.MaxUint64. It is for [core.Config.Hold].
 func (u *Uploader) Hold() uint64 {
 	u.mu.Lock()
 	p, failing := u.progress, u.failures[shipping] != nil
 	u.mu.Unlock()
 	late := u.o.Now() - p.shipped - u.o.Interval
-	if late > min(maxHold, u.o.Keep) || (late > 0 || failing) && u.o.Node.DiskTight() {
+	if late > min(maxHold, u.keep()) || (late > 0 || failing) && u.o.Node.DiskTight() {
 		return math.MaxUint64
 	}
 	return p.next.Index
