@@ -201,8 +201,12 @@ func (s *terminal) groups() {
 		s.expect("groups $ --list", "^billing Classic consumer")
 	}
 	const formatter = toolsPackage + "consumer.OffsetsMessageFormatter"
-	s.await("console-consumer $ --topic __consumer_offsets --from-beginning --timeout-ms 2000 --formatter "+formatter,
-		`"group":"billing","topic":"bills","partition":0.*"offset":2,`)
+	idleMillis := 1000
+	harness.Eventually(s.t, "the committed offset", func() error {
+		idleMillis *= 2 // the tool's timeout includes authenticating and joining a group, which take seconds on a busy machine
+		line := fmt.Sprintf("console-consumer $ --topic __consumer_offsets --from-beginning --timeout-ms %d --formatter %s", idleMillis, formatter)
+		return s.check(line, `"group":"billing","topic":"bills","partition":0.*"offset":2,`)
+	})
 	s.expect(group+"--reset-offsets --topic bills --shift-by -1 --execute", "billing bills 0 1")
 	s.expect(consume+"2", `\A2\n3\n\z`)
 	s.expect(group+"--reset-offsets --all-topics --to-datetime 2020-01-01T00:00:00.000 --execute", "billing bills 0 0")
