@@ -213,6 +213,7 @@ func TestBenchWithTopics(t *testing.T) {
 		return nil
 	})
 	require.Empty(t, s.Records())
+	require.Equal(t, exitOK, at(t, s, "append", "--topic bench-1 k v").code) // the random appends may have missed this topic
 	for _, args := range []string{"--topics 50 --work produce", "--topic bench-1 --work read", "--topic bench-1", "--topic bench-1 --partition 0 --work produce"} {
 		got := at(t, s, "bench", args+" --clients 2 --duration 20ms --json")
 		require.Equal(t, exitOK, got.code, got.stderr)
