@@ -73,6 +73,12 @@ func (a *app) alterGroup(ctx context.Context, c *kgo.Client, group string, setti
 	if _, err := hasMembers(ctx, kadm.NewClient(c), group); errors.Is(err, kerr.GroupIDNotFound) {
 		a.warn("group %q does not exist: the settings apply when it does", group)
 	}
+	if topic := settings["errors.deadletterqueue.topic.name"]; topic != "" {
+		topics, _ := kadm.NewClient(c).ListTopics(ctx, topic) // the group has changed, so a failure only omits the warning
+		if errors.Is(topics[topic].Err, kerr.UnknownTopicOrPartition) {
+			a.warn("topic %q does not exist: dead letters wait until you create it", topic)
+		}
+	}
 	return a.print("changed group "+printable(group)+": "+formatSettings(settings)+"\n", map[string]any{"group": group, "settings": settings})
 }
 

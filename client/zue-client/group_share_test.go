@@ -142,3 +142,13 @@ func TestResetDoesNotHideExpiredJobs(t *testing.T) {
 	}
 	require.Contains(t, run("", "group failed g").stdout, "0-1      expired")
 }
+
+func TestAlterWarnsOfAMissingDeadLetterTopic(t *testing.T) {
+	t.Parallel()
+	port, _ := startServer(t)
+	run := runOn(t, port)
+	const alter = "group alter g errors.deadletterqueue.topic.name=dead"
+	require.Contains(t, run("", alter).stderr, `topic "dead" does not exist`)
+	require.Equal(t, exitOK, run("", "topic create dead").code)
+	require.NotContains(t, run("", alter).stderr, `topic "dead"`)
+}
