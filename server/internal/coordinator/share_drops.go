@@ -68,20 +68,11 @@ func (c *Coordinator) DroppedJobs() map[string]int {
 
 // watchDrops finds the jobs that expire while no worker runs, and logs all dropped jobs, until the server stops.
 func (c *Coordinator) watchDrops() {
-	type version struct{ term, topics uint64 }
-	var covered version // at this version, each group had queues in all added partitions
 	for limit.Sleep(c.broker.Limits.Stopping, dropInterval) == nil {
-		current := version{c.broker.Node.Term(), c.broker.Node.Catalog().TopicsVersion()}
-		groups := peek(c, func(m *txn.Machine, _ time.Time) []string { return m.Shares.Names() })
-		complete := len(groups) > 0 // otherwise the machine may not be loaded yet
-		for _, group := range groups {
-			if current != covered && c.startAddedQueues(group) != nil {
-				complete = false
-			}
+		for _, group := range peek(c, func(m *txn.Machine, _ time.Time) []string { return m.Shares.Names() }) {
+			// The next round tries again. A queue that begins late still begins at offset 0, so it reports all expired jobs.
+			_ = c.startAddedQueues(group)
 			c.expireJobs(group)
-		}
-		if complete {
-			covered = current
 		}
 		c.logDrops()
 	}
