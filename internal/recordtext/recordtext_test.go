@@ -178,3 +178,20 @@ func TestDeepValuesStayStrings(t *testing.T) {
 		require.Equal(t, value, string(stored))
 	}
 }
+
+func BenchmarkAppendJSONValue(b *testing.B) {
+	for name, value := range map[string]string{
+		"small":       `{"customer":17,"item":"a book","price":12.5}`,
+		"100 objects": "[" + strings.Repeat(`{"item":"a book","price":12.5},`, 99) + "{}]",
+	} {
+		b.Run(name, func(b *testing.B) {
+			b.ReportAllocs()
+			var line []byte
+			r := order
+			r.Value = []byte(value)
+			for b.Loop() {
+				line = AppendJSON(line[:0], &r, JSONValues)
+			}
+		})
+	}
+}

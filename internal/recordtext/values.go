@@ -33,7 +33,8 @@ func embeddable(value jsontext.Value) bool {
 // common parser, that of .NET, accepts 64 levels, including those of the response.
 const maxEmbeddedDepth = 50
 
-// tooDeep reports whether valid JSON is nested deeper than maxEmbeddedDepth.
+// tooDeep reports whether valid JSON is nested deeper than maxEmbeddedDepth. Most values have too few brackets to need the decoder,
+// which allocates: see BenchmarkAppendJSONValue.
 func tooDeep(value []byte) bool {
 	if bytes.Count(value, []byte("["))+bytes.Count(value, []byte("{")) <= maxEmbeddedDepth {
 		return false
