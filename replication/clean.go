@@ -115,12 +115,16 @@ func (n *Node) noteDisputes(e core.Expiry) {
 		n.uploader.DisputeKeep(e.KeepDisputed)
 	}
 	disputed := len(e.Disputed) > 0 || e.KeepDisputed
-	if disputed && !n.retentionDisputed {
+	known := n.retentionDisputed.Swap(disputed)
+	if disputed && !known {
 		n.opts.Logger.Warn("retention waits, because no majority of the nodes has confirmed this node's limits: use the same flags on all nodes",
 			"defaults", e.Disputed, "bucket_keep", e.KeepDisputed)
 	}
-	n.retentionDisputed = disputed
 }
+
+// RetentionDisputed reports whether this node leads, and keeps data because no majority has confirmed its retention limits:
+// see [core.RetentionLimits]. The result is that of the last search for expired records. It does not block.
+func (n *Node) RetentionDisputed() bool { return n.Term() != 0 && n.retentionDisputed.Load() }
 
 // checkDisk tells the core how much room the disk has, and returns that. The caller holds coreLock.
 //

@@ -119,6 +119,8 @@ type Node struct {
 
 	cleanerRuns atomic.Int64 // number of finished runs of the cleaner
 
+	retentionDisputed atomic.Bool // the last result of noteDisputes
+
 	damage   atomic.Int64  // see Damage
 	inFlight atomic.Int64  // number of entries and batches that are not complete
 	term     atomic.Uint64 // see Term
@@ -142,8 +144,6 @@ type Node struct {
 	logged      core.BasicStatus // last status that was logged
 
 	nextDiskCheck int64 // value of limiter.appended at which checkDisk is due
-
-	retentionDisputed bool // was logged; only expire uses it
 }
 
 // Start starts a node. Its log must stay open until Stop has returned. Start returns an error for invalid options, and

@@ -2,6 +2,7 @@ package server
 
 import (
 	"fmt"
+	"net/http"
 	"strings"
 	"testing"
 	"time"
@@ -147,11 +148,14 @@ func TestRetentionFlagNeedsAMajority(t *testing.T) {
 			k.eventually("the retention of a topic with its own settings", fill("logs", client.Settings{"retention.ms": "1", "retention.bytes": "-1"}))
 			require.Error(t, expiredByDefault(), "the flag of one node has deleted records")
 			require.Contains(t, leader.log.String(), "retention waits")
+			a := newAPI(t, leader.addr)
+			require.Contains(t, a.want(http.StatusOK, "GET /metrics", ""), "\nzue_retention_disputed 1\n")
 
 			k.changeOptions(setFlag)
 			k.nodes[1].stop()
 			k.nodes[1].start()
 			k.eventually("the retention of a majority", expiredByDefault)
+			require.Contains(t, a.want(http.StatusOK, "GET /metrics", ""), "\nzue_retention_disputed 0\n")
 		})
 	}
 }

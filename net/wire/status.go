@@ -110,6 +110,8 @@ type ErasureStatus struct {
 	// TombstoneSeconds is how long tombstones, which contain keys, have waited until all nodes have compacted past them. It is 0
 	// until that is longer than the default of max.compaction.lag.ms.
 	TombstoneSeconds float64 `json:"tombstone_seconds,omitempty"`
+	// RetentionDisputed says that the server leads, and does not apply a retention flag because no majority of the nodes has confirmed it.
+	RetentionDisputed bool `json:"retention_disputed,omitempty"`
 	// BackupHolds says that a backup in progress keeps files open that the server has removed.
 	BackupHolds bool `json:"backup_holds,omitempty"`
 	// OldDirectories are former data directories that a restore, a salvage or damage has put aside.

@@ -53,6 +53,7 @@ func (c *Core) majorityAgrees(limit func(RetentionLimits) uint64) bool {
 }
 
 // MayPruneBucket reports whether this node leads, and a majority of the voters have its [Config.BucketKeep] or a shorter one.
+// On a node without a bucket, which has nothing to prune, it is always true.
 func (c *Core) MayPruneBucket() bool {
 	return c.majorityAgrees(func(l RetentionLimits) uint64 { return l.BucketKeepMillis })
 }

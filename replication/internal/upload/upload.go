@@ -263,6 +263,8 @@ func (u *Uploader) Status() Status {
 }
 
 // DisputeKeep says whether a majority of the nodes keep backups for longer than Config.Keep. It may be called at any time.
+// [Uploader.Hold] needs this copy, because the core calls Hold and cannot be asked from there. The copy can be out of date, so deletions
+// ask Node.MayPruneBucket instead.
 func (u *Uploader) DisputeKeep(disputed bool) { u.keepDisputed.Store(disputed) }
 
 // keep returns the value of Config.Keep from which pauses are derived. A value that is too short by mistake must neither end the hold

@@ -71,6 +71,7 @@ func (c *Caller) Status() (wire.Status, error) {
 func (b *Broker) erasureStatus() wire.ErasureStatus {
 	delay := b.Node.Delay()
 	st := wire.ErasureStatus{OverdueSeconds: delay.Overdue.Seconds(), Waiting: delay.Waiting, TombstoneSeconds: delay.Tombstones.Seconds()}
+	st.RetentionDisputed = b.Node.RetentionDisputed()
 	if delay.Err != nil {
 		st.Obstacle = delay.Err.Error()
 	}
