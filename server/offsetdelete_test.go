@@ -41,7 +41,7 @@ func TestKafkaOffsetDelete(t *testing.T) {
 		require.NoError(t, commitOffset(t, c, g.name, 7))
 		if g.protocolType != "" {
 			require.Zero(t, askKafka[*kmsg.JoinGroupResponse](t, c, &kmsg.JoinGroupRequest{
-				Group: g.name, InstanceID: new("i"), SessionTimeoutMillis: 60_000, ProtocolType: g.protocolType,
+				Group: g.name, InstanceID: new("i"), SessionTimeoutMillis: 60_000, RebalanceTimeoutMillis: 60_000, ProtocolType: g.protocolType,
 				Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "p", Metadata: g.metadata}},
 			}).ErrorCode)
 		}
