@@ -118,7 +118,7 @@ func (u *Uploader) ship(ctx context.Context, flush bool) error {
 	return nil
 }
 
-// shipUpTo uploads the entries up to index end. If the log no longer has some of them, it skips all of them.
+// shipUpTo uploads the entries up to index end. If neither the log nor the bucket has some of them, it skips all of them.
 func (u *Uploader) shipUpTo(ctx context.Context, end uint64) error {
 	if err := u.sync(); err != nil {
 		return err
@@ -130,7 +130,7 @@ func (u *Uploader) shipUpTo(ctx context.Context, end uint64) error {
 	for ; u.load().next.Index < end; parallel = u.o.Parallel {
 		err := u.shipRound(ctx, end, parallel)
 		if errors.Is(err, storage.ErrNoEntry) {
-			return u.skip(end)
+			err = u.skipCleaned(ctx)
 		}
 		if err != nil {
 			return err
@@ -154,17 +154,30 @@ func (u *Uploader) checkLastPiece(ctx context.Context) error {
 	return err
 }
 
-// skip continues after index end, and asks for a new base.
-func (u *Uploader) skip(end uint64) error {
-	if u.o.Node.Term() != u.load().term {
+// skipCleaned moves the upload past entries that the log no longer has. The bucket may reach beyond them, because the upload may have
+// resumed at an outdated head. If it does not, the upload continues after the last committed entry, and asks for a new base.
+func (u *Uploader) skipCleaned(ctx context.Context) error {
+	p := u.load()
+	if u.o.Node.Term() != p.term {
 		return core.ErrNotLeader
 	}
-	next, err := u.o.Log.PlaceAfter(end)
+	archived, continues, err := u.surveyEnd(ctx, p.term)
+	if isRefusal(err) {
+		u.suspend(p.term)
+	}
+	if err != nil {
+		return err
+	}
+	if continues && archived.Index > p.next.Index {
+		u.advance(archived)
+		return nil
+	}
+	next, err := u.o.Log.PlaceAfter(u.committed())
 	if err != nil {
 		return err
 	}
 	u.o.Logger.Warn("the log was cleaned before it was uploaded, so the bucket needs a new base", "bucket", u.o.Bucket.String(),
-		"from_offset", u.load().next.Offset, "to_offset", next.Offset)
+		"from_offset", p.next.Offset, "to_offset", next.Offset)
 	u.update(func(p *progress) {
 		p.next = next
 		p.beginGap()
@@ -217,12 +230,17 @@ func (u *Uploader) shipRound(ctx context.Context, end uint64, count int) error {
 	}
 	if stored > 0 {
 		u.shipper.lastPiece = uploads[stored-1].Key()
-		u.update(func(p *progress) {
-			p.next = uploads[stored-1].Entries.Last
-			if p.gap == 0 && p.next.Index > p.confirmed.Index {
-				p.confirmed = p.next
-			}
-		})
+		u.advance(uploads[stored-1].Entries.Last)
 	}
 	return err
+}
+
+// advance records that the bucket has the entries up to a position.
+func (u *Uploader) advance(to storage.Place) {
+	u.update(func(p *progress) {
+		p.next = to
+		if p.gap == 0 && to.Index > p.confirmed.Index {
+			p.confirmed = to
+		}
+	})
 }

@@ -7,6 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/repository"
 )
 
@@ -64,4 +66,38 @@ func TestBucketReplacedByRecentCopy(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, s.log.LastPlace(), plan.End)
 	}
+}
+
+// The archived segments after the head have expired, so the new leader takes the head for the end of the archive. While it uploads from
+// there, the cleaner removes entries that the bucket has had for long. The leader must not skip the later entries, which the bucket
+// does not have. (Found by the simulator, seed 1232906934.)
+func TestOutdatedHeadLeavesNoGap(t *testing.T) {
+	s := startTiered(t)
+	headKey := s.bucket.keys("head/")[0]
+	outdatedHead := s.bucket.objects[headKey]
+	for s.log.Metrics().Bytes < 3*storage.MinSegmentBytes {
+		s.appendRecord()
+	}
+	s.run(10 * day)
+	s.bucket.objects[headKey] = outdatedHead
+	s.appendRecord()
+	s.restart()
+
+	s.bucket.fail("put log/")
+	s.Ship(t.Context(), false)
+	require.ErrorIs(t, s.Status().Err, errDown)
+	sealed := s.log.Sealed()
+	archived := sealed[len(sealed)-1].Last.Index
+	state := s.log.State()
+	state.Keep = archived + 1 // as an earlier leader has allowed
+	require.NoError(t, s.log.SetState(state))
+	require.NoError(t, s.log.Clean(0, archived, func(_ uint64, _ batch.Row, body []byte) ([]byte, error) { return body, nil }))
+	s.bucket.before = nil
+	s.settle()
+
+	require.NoError(t, s.Status().Err)
+	require.Empty(t, s.contents().Problems())
+	ranges := s.contents().Ranges()
+	require.Len(t, ranges, 1)
+	require.Equal(t, s.log.LastPlace(), ranges[0].End)
 }
