@@ -129,6 +129,10 @@ func newTarget(t *testing.T, u *setup, address string) *target {
 // firstWithBatches has the first version of each request that has the records of Kafka 0.11.
 var firstWithBatches = map[kmsg.Key]int16{kmsg.Produce: 3, kmsg.Fetch: 4}
 
+// scriptsPerServer is the number of scans that Zue allows a user at a time (docs/reference/limits.md). With more concurrent scripts, it
+// could postpone a group's assignment to the next heartbeat, and the responses would depend on timing.
+const scriptsPerServer = 4
+
 // compare runs a script against Zue, once for each version of a request that Kafka serves, and compares the answers with Kafka's.
 func compare(t *testing.T, u *setup, key kmsg.Key, run func(*script)) {
 	t.Parallel()
@@ -149,9 +153,12 @@ func compare(t *testing.T, u *setup, key kmsg.Key, run func(*script)) {
 		require.NoError(t, os.WriteFile(path, r.format(key), 0o644))
 	}
 	_, want := readRecording(t, path)
-	zue, targets := newTarget(t, u, u.zue(t)), map[int16]*target{}
-	for v := range want {
-		targets[v] = zue
+	targets := map[int16]*target{}
+	for versions := range slices.Chunk(slices.Sorted(maps.Keys(want)), scriptsPerServer) {
+		zue := newTarget(t, u, u.zue(t))
+		for _, v := range versions {
+			targets[v] = zue
+		}
 	}
 	got := runScript(t, "zue", key, targets, run)
 	var unexplained []string
