@@ -561,8 +561,8 @@ func TestSettingsAndTrim(t *testing.T) {
 	require.ErrorContains(t, err, `change topic "a": unknown setting "x"`)
 	require.ErrorIs(t, c.AlterTopics(ctx, week, "a", "lost"), ErrUnknownTopic)
 
-	// With long names, the requests still fit into frames.
-	names := make([]string, wire.MaxTopics)
+	// These changes have about 13 MB, so the client must split them into requests that fit into frames.
+	names := make([]string, 1000)
 	for i := range names {
 		names[i] = fmt.Sprintf("%0240d", i)
 	}

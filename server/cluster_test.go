@@ -329,7 +329,11 @@ func TestClusterProducers(t *testing.T) {
 func TestClusterPipelines(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, func(o *MemberOptions) {
-		o.Storage.SegmentBytes, o.Conf.ElectionTimeout = 16<<20, 5*time.Second // so that the load causes no election
+		o.Storage.SegmentBytes = 16 << 20
+		// With the race detector on a busy machine, this load can occupy the leader for longer than the default timeouts.
+		o.Conf.Static = true
+		o.Conf.Timeout = patience
+		o.Conf.Heartbeat = 5 * time.Second
 	})
 	led := c.leader()
 	const sessions, requests = 6, 3000

@@ -182,9 +182,9 @@ func TestQueueSurvivesCompaction(t *testing.T) {
 	require.Len(t, a.page("/v1/topics/dead/records?wait=60").Records, 1)
 }
 
-// The largest acknowledgement fits into an entry.
+// The largest acknowledgement fits into an entry. The test does not run in parallel: with the race detector, the leader needs seconds of
+// processor time to decode the request, and the follower waits for only 10 s.
 func TestLargestAcknowledgement(t *testing.T) {
-	t.Parallel()
 	c := startCluster(t, 3)
 	led := c.leader()
 	a := newAPI(t, c.followers(led)[0].addr)
