@@ -176,7 +176,7 @@ func testFetch(t *testing.T, c *Client, day time.Time) {
 	}
 	f, err = c.Fetch(ctx, 5, FetchOptions{Wait: time.Millisecond})
 	require.NoError(t, err)
-	require.Empty(t, f.Raw.Bytes)
+	require.Empty(t, f.Batches)
 	require.EqualValues(t, 5, f.Next())
 	_, err = c.Fetch(ctx, 6, FetchOptions{})
 	require.ErrorContains(t, err, "fetch offset 6 from ")

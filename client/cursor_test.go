@@ -4,15 +4,12 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"strconv"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
-	"github.com/zue-log/zue/storage/vfs"
 )
 
 // framedBatches returns batches with the test records n to m-1, as a server sends them.
@@ -45,24 +42,21 @@ func decode(f *Fetched) (values []string, err error) {
 
 func TestFramedBatches(t *testing.T) {
 	t.Parallel()
-	raw := func(data []byte) storage.RawEntries {
-		return storage.RawEntries{Bytes: data, Format: uint8(wire.FormatBatches)}
-	}
 	data := framedBatches(t, 10, 30)
-	f := &Fetched{Offset: 11, End: 30, Raw: raw(data)}
+	f := &Fetched{Offset: 11, End: 30, Batches: data}
 	require.EqualValues(t, 30, f.Next())
 	got, err := decode(f)
 	require.NoError(t, err)
 	require.Len(t, got, 19)
 	require.Equal(t, "11: record 11", got[0])
 
-	_, err = decode(&Fetched{Offset: 30, End: 30, Raw: raw(data)})
+	_, err = decode(&Fetched{Offset: 30, End: 30, Batches: data})
 	require.ErrorIs(t, err, ErrCorrupt, "the batches end before this offset")
-	_, err = decode(&Fetched{Offset: 10, End: 30, Raw: raw(append(framedBatches(t, 10, 13), framedBatches(t, 12, 15)...))})
+	_, err = decode(&Fetched{Offset: 10, End: 30, Batches: append(framedBatches(t, 10, 13), framedBatches(t, 12, 15)...)})
 	require.ErrorIs(t, err, ErrCorrupt, "the batches overlap")
 
 	// Compaction has removed the records 7 to 9, and 13.
-	got, err = decode(&Fetched{Offset: 7, End: 30, Raw: raw(append(framedBatches(t, 10, 13), framedBatches(t, 14, 15)...))})
+	got, err = decode(&Fetched{Offset: 7, End: 30, Batches: append(framedBatches(t, 10, 13), framedBatches(t, 14, 15)...)})
 	require.NoError(t, err)
 	require.Equal(t, []string{"10: record 10", "11: record 11", "12: record 12", "14: record 14"}, got)
 	require.EqualValues(t, 9, (&Fetched{Offset: 7, End: 9}).Next(), "the last records were removed")
@@ -75,7 +69,7 @@ func TestFramedBatches(t *testing.T) {
 		for i := range 8 {
 			offsets[len(data)-len(rest)+i] = true
 		}
-		_, rest, err = parseFramed(rest)
+		_, rest, err = parseFramed(rest, false)
 		require.NoError(t, err)
 	}
 	for i := range data {
@@ -84,7 +78,7 @@ func TestFramedBatches(t *testing.T) {
 		}
 		changed := append([]byte(nil), data...)
 		changed[i] ^= 0x10
-		f := &Fetched{Offset: 11, End: 30, Raw: raw(changed)}
+		f := &Fetched{Offset: 11, End: 30, Batches: changed}
 		f.Next() // must not fail
 		values, err := decode(f)
 		require.Equal(t, got[:len(values)], values, "byte %d", i)
@@ -95,10 +89,10 @@ func TestFramedBatches(t *testing.T) {
 }
 
 func FuzzCursor(f *testing.F) {
-	f.Add(framedBatches(f, 0, 9), uint8(wire.FormatBatches), uint64(0))
-	f.Add([]byte("entries"), uint8(wire.FormatEntries), uint64(7))
-	f.Fuzz(func(_ *testing.T, data []byte, format uint8, offset uint64) {
-		fetched := &Fetched{Offset: offset, End: math.MaxUint64, Raw: storage.RawEntries{Bytes: data, Format: format}}
+	f.Add(framedBatches(f, 0, 9), false, uint64(0))
+	f.Add(append(wire.BatchPosition{GlobalOffset: 7}.AppendTo(nil), framedBatches(f, 0, 1)...), true, uint64(7))
+	f.Fuzz(func(_ *testing.T, data []byte, wholeLog bool, offset uint64) {
+		fetched := &Fetched{Offset: offset, End: math.MaxUint64, Batches: data, wholeLog: wholeLog}
 		fetched.Next()
 		for _, err := range fetched.Records() {
 			if err != nil {
@@ -120,7 +114,7 @@ func BenchmarkFramedBatches(b *testing.B) {
 		b.Run(fmt.Sprintf("records=%d", size), func(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
-				f := Fetched{End: records, Raw: storage.RawEntries{Bytes: data, Format: uint8(wire.FormatBatches)}}
+				f := Fetched{End: records, Batches: data}
 				f.Next()
 				c := newCursor(&f)
 				var rec Record
@@ -135,53 +129,22 @@ func BenchmarkFramedBatches(b *testing.B) {
 	}
 }
 
-// TestFetchedFromCleanedSegment decodes entries from which records were removed, from each offset on.
-func TestFetchedFromCleanedSegment(t *testing.T) {
+// TestFetchedWholeLog decodes batches with gaps in their global offsets.
+func TestFetchedWholeLog(t *testing.T) {
 	t.Parallel()
-	l, err := storage.Open("d", storage.Options{FS: vfs.NewMem()})
-	require.NoError(t, err)
-	defer l.Close()
-	for i := range uint64(10) {
-		_, err := l.Append(storage.Record{Value: fmt.Append(nil, 2*i)}, storage.Record{Value: fmt.Append(nil, 2*i+1)})
-		require.NoError(t, err)
-	}
-	for i := uint64(10); i < 20; i++ {
-		one, two := batch.Append(nil, []Record{{Value: fmt.Append(nil, 2*i)}}, 1), batch.Append(nil, []Record{{Value: fmt.Append(nil, 2*i+1)}}, 1)
-		table := batch.AppendTable(nil, []batch.Row{
-			{Partition: 1, Count: 1, Offset: i, Length: uint32(len(one)), Checksum: batch.Checksum(one)},
-			{Partition: 0, Count: 1, Offset: i, Length: uint32(len(two)), Checksum: batch.Checksum(two)}})
-		require.NoError(t, l.WriteEntries(storage.NewEntry(i+1, 1, storage.KindBatches, slices.Concat(table, one, two))))
-	}
-	w, err := l.Extend() // seals the segment
-	require.NoError(t, err)
-	require.NoError(t, w.Discard())
-	require.NoError(t, l.Clean(0, 20, func(index uint64, r batch.Row, body []byte) ([]byte, error) {
-		if index%3 == 0 || r.Partition != uint32(index%2) {
-			return nil, nil
+	data := slices.Concat(
+		wire.BatchPosition{Partition: 4, GlobalOffset: 100}.AppendTo(nil), framedBatches(t, 10, 13),
+		wire.BatchPosition{Partition: 9, GlobalOffset: 200}.AppendTo(nil), framedBatches(t, 0, 1))
+	want := []string{"100 is 4/10", "101 is 4/11", "102 is 4/12", "200 is 9/0"}
+	for offset, skipped := range map[uint64]int{50: 0, 100: 0, 102: 2} {
+		f := &Fetched{Offset: offset, End: 300, Batches: data, wholeLog: true}
+		require.EqualValues(t, 201, f.Next())
+		c := newCursor(f)
+		for _, text := range want[skipped:] {
+			var rec Record
+			ok, err := c.next(&rec)
+			require.True(t, ok, err)
+			require.Equal(t, text, fmt.Sprintf("%d is %d/%d", c.offset-1, c.partition, rec.Offset))
 		}
-		return body, nil
-	}))
-	var want []uint64
-	for offset := range l.EndOffset() {
-		if _, lease, err := l.Read(offset); err == nil {
-			want = append(want, offset)
-			lease.Release()
-		}
-	}
-	require.Equal(t, []uint64{2, 3, 6, 7, 14, 15, 18, 19, 20, 24, 27, 31, 32, 36, 39}, want)
-	for offset := range l.EndOffset() {
-		raw, lease, err := l.ReadRaw(offset, l.EndOffset(), 1<<20)
-		require.NoError(t, err)
-		f := Fetched{Offset: offset, Raw: raw}
-		var got []uint64
-		for rec, err := range f.Records() {
-			require.NoError(t, err)
-			global, err := strconv.ParseUint(string(rec.Value), 10, 64)
-			require.NoError(t, err)
-			got = append(got, global)
-		}
-		i, _ := slices.BinarySearch(want, offset)
-		require.Equal(t, want[i:], got, "from offset %d", offset)
-		lease.Release()
 	}
 }

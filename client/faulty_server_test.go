@@ -2,9 +2,7 @@ package client
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
-	"hash/crc32"
 	"math"
 	"net"
 	"os"
@@ -15,7 +13,6 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server"
-	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/tests/wiretest"
 )
@@ -25,13 +22,12 @@ func fetched(partitions ...wire.FetchedPartition) *wiretest.Action {
 	return &wiretest.Action{Reply: wire.FetchResponse{Partitions: partitions}.AppendTo(nil)}
 }
 
-// If entries have correct checksums, but wrong offsets, a tail neither skips nor repeats records.
-func TestTailOfForgedEntries(t *testing.T) {
+// If batches have correct checksums, but impossible offsets, a tail neither skips nor repeats records.
+func TestTailOfForgedBatches(t *testing.T) {
 	t.Parallel()
-	five := batch.Append(nil, make([]Record, 5), 1)
 	for name, answers := range map[string]map[uint64][]byte{
-		"a control entry that jumps": {0: append(encodeEntry(1, 0, 5, storage.KindData, five), encodeEntry(2, 20, 0, storage.KindControl, []byte{1})...), 20: encodeEntry(3, 20, 5, storage.KindData, five)},
-		"a span that is too small":   {0: encodeEntry(1, 0, 1, storage.KindData, five), 1: encodeEntry(2, 1, 5, storage.KindData, five)},
+		"a batch beyond the end": {0: append(framedBatches(t, 0, 5), framedBatches(t, 200, 205)...)},
+		"a repeated batch":       {0: framedBatches(t, 0, 5), 5: framedBatches(t, 0, 5)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := wiretest.Start(t, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
@@ -39,7 +35,7 @@ func TestTailOfForgedEntries(t *testing.T) {
 				if err != nil || answers[m.Partitions[0].Offset] == nil {
 					return &wiretest.Action{Ignore: true}
 				}
-				return fetched(wire.FetchedPartition{End: 100, Format: wire.FormatEntries, Seed: entrySeed, Data: answers[m.Partitions[0].Offset]})
+				return fetched(wire.FetchedPartition{End: 100, Data: answers[m.Partitions[0].Offset]})
 			}})
 			tail := dialClient(t, Options{}, s.Address()).Tail(0, TailOptions{})
 			defer tail.Close()
@@ -226,29 +222,4 @@ func TestTailOfAServerThatDoesNotWait(t *testing.T) {
 		require.ErrorIs(t, tail.Err(), context.DeadlineExceeded)
 		require.Less(t, asked, 200)
 	})
-}
-
-// entrySeed is the seed of the segment that has the entries of encodeEntry.
-const entrySeed = 0x5eed
-
-// encodeEntry returns an encoded entry with correct checksums, in the format of storage/FORMAT.md. Its chain is 0, so it is
-// valid only as the first entry of a response.
-func encodeEntry(index, offset uint64, span uint32, kind storage.Kind, body []byte) []byte {
-	sum := storage.NewEntry(index, 1, kind, body).Checksum
-	le := binary.LittleEndian
-	h := make([]byte, 64)
-	le.PutUint32(h[4:], sum)
-	le.PutUint64(h[8:], index)
-	le.PutUint64(h[16:], offset)
-	le.PutUint64(h[24:], 1)
-	le.PutUint32(h[48:], uint32(len(body)))
-	le.PutUint32(h[52:], span)
-	h[60] = byte(kind)
-	seed := batch.Checksum(le.AppendUint32(nil, entrySeed))
-	le.PutUint32(h, crc32.Update(seed, crc32.MakeTable(crc32.Castagnoli), h[4:64]))
-	h = append(h, body...)
-	for len(h)%8 != 0 {
-		h = append(h, 0)
-	}
-	return h
 }

@@ -9,15 +9,14 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/storage"
 )
 
 // FetchOptions limits a [Partition.Fetch]. The zero value selects the defaults.
 type FetchOptions struct {
-	// MaxBytes is the maximum size of the returned entries; 0 means 1 MiB. The first entry is returned even if it is
+	// MaxBytes is the maximum size of the returned batches; 0 means 1 MiB. The first batch is returned even if it is
 	// larger.
 	MaxBytes int
-	// MinBytes is the size of entries for which the server waits; 0 means 1.
+	// MinBytes is the size of batches for which the server waits; 0 means 1.
 	MinBytes int
 	// Wait is how long the server waits for MinBytes; 0 means not at all. The server limits it to 60 s, the client to
 	// half of Options.StallTimeout.
@@ -33,25 +32,23 @@ type Fetched struct {
 	Offset uint64 // the requested offset
 	First  uint64 // the first offset of the partition
 	End    uint64 // the end offset of the partition
-	// Raw has the records as the server sent them, and is empty if there are none up to End. If Raw.Format is
-	// [wire.FormatBatches], Raw.Bytes has Kafka record batches. Otherwise it has entries of the log. The first batch or
-	// entry may start before Offset. Records that compaction has removed are missing.
-	Raw storage.RawEntries
+	// Batches has Kafka record batches as the server sent them, and is empty if there are no records up to End. The first batch
+	// may start before Offset. Records that compaction has removed are missing.
+	Batches []byte
+
+	wholeLog bool // each batch follows its wire.BatchPosition
 }
 
 // Next returns the offset after the fetched records, or End if there are none. Fetch from there to continue.
 func (f *Fetched) Next() uint64 {
-	if len(f.Raw.Bytes) == 0 {
+	if len(f.Batches) == 0 {
 		return max(f.Offset, f.End)
 	}
-	if wire.Format(f.Raw.Format) != wire.FormatBatches {
-		return f.Raw.EndOffset(f.Offset)
-	}
 	next := f.Offset
-	for rest := f.Raw.Bytes; len(rest) > 0; {
+	for rest := f.Batches; len(rest) > 0; {
 		var b framed
 		var err error
-		if b, rest, err = parseFramed(rest); err != nil {
+		if b, rest, err = parseFramed(rest, f.wholeLog); err != nil {
 			break // Records reports it
 		}
 		next = b.end
@@ -60,8 +57,8 @@ func (f *Fetched) Next() uint64 {
 }
 
 // Records returns the records from Offset on. It verifies all checksums, and the order of the records. After an error
-// there are no further records. The error wraps [ErrCorrupt], or [storage.ErrVersion] if Raw has an unknown format.
-// Unless they were compressed, the records are slices of Raw.
+// there are no further records. The error wraps [ErrCorrupt].
+// Unless they were compressed, the records are slices of Batches.
 func (f *Fetched) Records() iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
 		cur := newCursor(f)
@@ -145,8 +142,5 @@ func parseFetched(offset uint64) func([]byte) (*Fetched, error) {
 }
 
 func newFetched(offset uint64, p *wire.FetchedPartition) *Fetched {
-	return &Fetched{
-		Offset: offset, First: p.First, End: p.End,
-		Raw: storage.RawEntries{Bytes: p.Data, Format: uint8(p.Format), Seed: p.Seed},
-	}
+	return &Fetched{Offset: offset, First: p.First, End: p.End, Batches: p.Data, wholeLog: p.Partition == wire.WholeLog}
 }

@@ -26,7 +26,7 @@ func (l *Log) OffsetForTime(ctx context.Context, t time.Time) (uint64, error) {
 // for [Partition.Tail].
 func (l *Log) Tail(offset uint64, o TailOptions) *Tail {
 	t := l.all.Tail(offset, o)
-	t.names = &names{partitions: map[uint32]*Partition{0: &t.client.Partition}}
+	t.names = &names{partitions: map[uint32]*Partition{}}
 	return t
 }
 
@@ -34,7 +34,7 @@ func (l *Log) Tail(offset uint64, o TailOptions) *Tail {
 type names struct {
 	partitions map[uint32]*Partition
 	highest    uint32 // the highest number in partitions
-	complete   uint32 // partitions has all partitions up to this number, except deleted ones
+	complete   uint32 // partitions has all partitions below this number, except deleted ones
 	fresh      bool   // partitions has all partitions of the current response, except deleted ones
 }
 
@@ -45,7 +45,7 @@ func (t *Tail) name(ctx context.Context) bool {
 		return true
 	}
 	known := t.names.partitions
-	if known[number] == nil && number > t.names.complete && !t.names.fresh {
+	if known[number] == nil && number >= t.names.complete && !t.names.fresh {
 		if err := t.findNames(ctx, number); err != nil {
 			t.fail(ctx, err)
 			return false
@@ -61,7 +61,7 @@ func (t *Tail) name(ctx context.Context) bool {
 // findNames adds all partitions that exist now. number is one that is or was in use.
 func (t *Tail) findNames(ctx context.Context, number uint32) error {
 	n := t.names
-	complete := max(n.highest, number) // Topics may miss partitions that are created in the meantime, with higher numbers
+	complete := max(n.highest, number) + 1 // Topics may miss partitions that are created in the meantime, with higher numbers
 	if err := t.client.main.catchUp(ctx); err != nil {
 		return err
 	}

@@ -186,7 +186,7 @@ func TestTailDetectsChangedBytes(t *testing.T) {
 	clean := dialClient(t, Options{}, s.address)
 	f, err := clean.Fetch(t.Context(), 0, FetchOptions{})
 	require.NoError(t, err)
-	size = len(f.Raw.Bytes)
+	size = len(f.Batches)
 	require.Greater(t, size, 1000)
 	for at := before; at < before+9+size; at += 7 {
 		if at >= before+5 && at < before+9 {
@@ -213,30 +213,19 @@ func TestTailDetectsChangedBytes(t *testing.T) {
 	}
 }
 
-// Records returns an error if the entries do not continue at its offset.
-func TestEntriesAtWrongOffsets(t *testing.T) {
+// Records returns an error if the batches end before its offset.
+func TestBatchesAtWrongOffsets(t *testing.T) {
 	t.Parallel()
 	s := startReal(t)
 	s.fill(0, 20)
 	c := dialClient(t, Options{}, s.address)
 	f, err := c.log.all.Fetch(t.Context(), 0, FetchOptions{})
 	require.NoError(t, err)
-	for _, offset := range []uint64{20, 1000} { // the entries do not contain these offsets
+	for _, offset := range []uint64{20, 1000} {
 		f.Offset = offset
 		for _, err := range f.Records() {
 			require.ErrorIs(t, err, ErrCorrupt)
 		}
-	}
-	later, err := c.log.all.Fetch(t.Context(), 15, FetchOptions{})
-	require.NoError(t, err)
-	later.Offset = 0
-	for _, err := range later.Records() {
-		require.ErrorIs(t, err, ErrCorrupt)
-		require.ErrorContains(t, err, "expected offset 0")
-	}
-	f.Raw.Format = 77
-	for _, err := range f.Records() {
-		require.ErrorIs(t, err, storage.ErrVersion)
 	}
 }
 

@@ -450,7 +450,7 @@ func TestTailStartsAfterRetention(t *testing.T) {
 			switch p.Offset {
 			case 7:
 				b := values(t, "seven")
-				got.Format, got.Data = wire.FormatBatches, append(batch.AppendFrame(nil, 7, b.Checksum, len(b.Body)), b.Body...)
+				got.Data = append(batch.AppendFrame(nil, 7, b.Checksum, len(b.Body)), b.Body...)
 			case 8:
 				continue
 			default:

@@ -242,10 +242,7 @@ func (e *entry) continues(partition uint32, end uint64) bool {
 		return true
 	}
 	p := &e.parts[at]
-	if p.given != nil {
-		return partition != 0 // see core.Batch.Excludes
-	}
-	return end == anyEnd || p.end+uint64(p.batch.Count()) == end
+	return p.given != nil || end == anyEnd || p.end+uint64(p.batch.Count()) == end
 }
 
 // takes reports whether the batches of a valid append may follow those in the entry.
@@ -255,7 +252,7 @@ func (e *entry) takes(a *core.Append) bool {
 		b := &a.Batches[i]
 		records += int(b.Count())
 		for at := e.lastPart(b.Partition); at >= 0; at = e.parts[at].previous {
-			if given := e.parts[at].given; b.Partition == 0 || given != nil && b.Excludes(given) {
+			if given := e.parts[at].given; given != nil && b.SharesSequence(given) {
 				return false
 			}
 		}

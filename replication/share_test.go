@@ -1,7 +1,6 @@
 package replication
 
 import (
-	"math"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -99,11 +98,12 @@ func TestSharedEntryHasAnOutcomeForEachCaller(t *testing.T) {
 	})
 }
 
-// The storage library can append to a server's log as long as only partition 0 has records.
-func TestSharingKeepsALogPlain(t *testing.T) {
+// The batches of partition 0 share an entry like those of any other partition.
+func TestSharingInPartitionZero(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, ids := startWithProducers(t, 2)
-		require.Equal(t, []uint64{0, 5}, together(t, n, 0, produced(t, 0, ids[0], 0), produced(t, 0, ids[1], 0), 0))
-		require.EqualValues(t, uint64(math.MaxUint64), n.catalog.PlainEnd())
+		a, b := produced(t, 0, ids[0], 0), produced(t, 0, ids[1], 0)
+		require.Equal(t, []uint64{0, 5}, together(t, n, 0, a, b, 0))
+		require.Equal(t, a.Index, b.Index)
 	})
 }

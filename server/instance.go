@@ -66,6 +66,9 @@ func (m *Member) open() (*instance, error) {
 	if err != nil {
 		return nil, err
 	}
+	if log, err = m.convertIfNeeded(log); err != nil {
+		return nil, err
+	}
 	m.noteBucket()
 	in := &instance{member: m, log: log}
 	if err := in.startNode(); err != nil {

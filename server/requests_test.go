@@ -178,16 +178,11 @@ func encoded(codec batch.Codec, values ...string) oneBatch {
 	return oneBatch{AppendBatch: wire.AppendBatch{Checksum: batch.Checksum(body), Body: body}}
 }
 
-// recordReader reads the records of an entry or a batch.
-type recordReader interface {
-	Next(*storage.Record) (bool, error)
-}
-
 // valuesOf returns the values of a fetched partition, starting at offset.
 func valuesOf(t testing.TB, a wire.FetchedPartition, offset uint64) (values []string) {
 	t.Helper()
 	require.Nil(t, a.Error)
-	add := func(records recordReader, err error) {
+	add := func(records *batch.Reader, err error) {
 		require.NoError(t, err)
 		for rec := (storage.Record{}); ; {
 			ok, err := records.Next(&rec)
@@ -200,28 +195,23 @@ func valuesOf(t testing.TB, a wire.FetchedPartition, offset uint64) (values []st
 			}
 		}
 	}
-	if a.Format == wire.FormatBatches {
-		for rest := a.Data; len(rest) > 0; {
-			f, after, err := batch.ParseFrame(rest)
-			require.NoError(t, err)
-			require.Equal(t, f.Checksum, batch.Checksum(f.Body))
-			records, err := batch.Open(f.Body, f.Offset, storage.MaxDecompressedBytes)
-			add(&records, err)
+	for rest := a.Data; len(rest) > 0; {
+		position, after, err := wire.ParseBatchPosition(rest)
+		require.NoError(t, err)
+		if a.Partition == wire.WholeLog {
 			rest = after
 		}
-		return values
-	}
-	r, err := storage.NewEntryReader(storage.RawEntries{Bytes: a.Data, Format: uint8(a.Format), Seed: a.Seed})
-	require.NoError(t, err)
-	for {
-		e, ok, err := r.Next()
+		f, after, err := batch.ParseFrame(rest)
 		require.NoError(t, err)
-		if !ok {
-			return values
+		require.Equal(t, f.Checksum, batch.Checksum(f.Body))
+		if a.Partition == wire.WholeLog {
+			f.Offset = position.GlobalOffset
 		}
-		records, err := e.Records()
+		records, err := batch.Open(f.Body, f.Offset, storage.MaxDecompressedBytes)
 		add(&records, err)
+		rest = after
 	}
+	return values
 }
 
 func TestBatchAppend(t *testing.T) {

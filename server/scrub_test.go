@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/tests/harness"
 )
@@ -27,6 +28,7 @@ func TestScrubLogsDamage(t *testing.T) {
 		require.NoError(t, err)
 	}
 	require.NoError(t, log.Close())
+	require.NoError(t, rebuild.Convert(t.Context(), dir, filepath.Join(dir, rebuild.OldDir, "library"), rebuild.Options{}))
 	files, err := filepath.Glob(filepath.Join(dir, "*.log"))
 	require.NoError(t, err)
 	f, err := os.OpenFile(files[0], os.O_RDWR, 0)

@@ -255,7 +255,6 @@ func TestPartitions(t *testing.T) {
 	require.EqualValues(t, 0, p.append("first"))
 	a := p.create("a", 2)
 	require.EqualValues(t, 1, p.append("second"))
-	require.Equal(t, wire.FormatBatches, p.fetch(fetchOne{MaxBytes: 1000}).Format)
 
 	require.EqualValues(t, 0, p.appendTo(a[0], "a0"))
 	require.EqualValues(t, 2, p.append("third"))
@@ -272,7 +271,6 @@ func TestPartitions(t *testing.T) {
 
 	// The first records of partition 0 are in entries without a table.
 	f := p.fetch(fetchOne{MaxBytes: 1 << 20})
-	require.Equal(t, wire.FormatBatches, f.Format)
 	require.Equal(t, []string{"first", "second", "third", "fourth", "fifth", "sixth"}, valuesOf(t, f, 0))
 	f = p.fetch(fetchOne{Offset: 2, MaxBytes: 1 << 20})
 	require.Equal(t, []uint64{0, 6}, []uint64{f.First, f.End})
@@ -756,7 +754,7 @@ func TestCompactedPartitions(t *testing.T) {
 	got := p.fetchSeveral(wire.FetchRequest{
 		MaxBytes: 1000, MinBytes: 1, WaitMillis: 60_000, Partitions: []wire.FetchPartition{{Partition: b[1], Offset: 1}, {Partition: b[0]}},
 	})
-	require.Equal(t, []wire.FetchedPartition{{Partition: b[0], End: 1, Format: got[0].Format, Data: []byte{}}}, got)
+	require.Equal(t, []wire.FetchedPartition{{Partition: b[0], End: 1, Data: []byte{}}}, got)
 }
 
 // A read request returns a record of any partition, also if its batch is compressed.

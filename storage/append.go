@@ -85,9 +85,7 @@ const (
 // after it. Append returns when the records are as durable as Options.Sync asks. A record whose Timestamp is 0 gets the
 // current time. The caller may reuse the records' slices afterwards.
 //
-// The log chooses the entry's term: that of the entry before, and 1 for the first entry. If a replica wrote to the log
-// before (its [State] has Data), and Options.ManualCommit is not set, new entries get a term that is one higher than
-// the last entry's at Open. So index and term never name two different entries when a server uses the log again. The
+// The log chooses the entry's term: that of the entry before, and 1 for the first entry. The
 // same holds for all other appends except [Log.AppendEntries] and [Log.WriteEntries].
 //
 // Errors: after ErrTooLarge, ErrClosed, ErrReadOnly, or an error for which [IsFull] is true, nothing was appended, and
@@ -162,8 +160,8 @@ func (l *Log) AppendAsync(records ...Record) Pending {
 // Errors: batch.ErrMalformed, batch.ErrUnsupported and batch.ErrTooLarge mean that the batch is invalid (see
 // [batch.Check]) and was not appended. [Log.Append] describes other errors.
 func (l *Log) AppendBatch(body []byte, checksum uint32) Pending {
-	if len(body) > MaxEntryBytes {
-		return Pending{err: tooLarge(len(body))}
+	if len(body) > MaxBatchBytes {
+		return Pending{err: tooLarge(len(body), MaxBatchBytes)}
 	}
 	if got := batch.Checksum(body); got != checksum {
 		return Pending{err: fmt.Errorf("append batch: %w: checksum is %#x, not %#x", batch.ErrMalformed, got, checksum)}
@@ -180,7 +178,7 @@ func (l *Log) AppendBatch(body []byte, checksum uint32) Pending {
 // until the entry is written. The caller may reuse body afterwards. [Log.Append] describes the errors.
 func (l *Log) AppendControl(body []byte) Pending {
 	if len(body) > MaxEntryBytes {
-		return Pending{err: tooLarge(len(body))}
+		return Pending{err: tooLarge(len(body), MaxEntryBytes)}
 	}
 	sum := batch.Checksum(body)
 	return l.submit([]payload{{kind: KindControl, size: len(body), body: body, sum: sum, born: sum}})
@@ -249,7 +247,7 @@ func replicated(e *Entry) (payload, error) {
 	case e.Index == 0 || e.Term == 0:
 		return w, fmt.Errorf("%w: index and term must be at least 1", ErrNotNext)
 	case len(e.Body) > MaxEntryBytes:
-		return w, tooLarge(len(e.Body))
+		return w, tooLarge(len(e.Body), MaxEntryBytes)
 	}
 	var err error
 	switch e.Kind {
@@ -314,8 +312,8 @@ func (w *payload) addBatches(body []byte, sum uint32) error {
 	return nil
 }
 
-func tooLarge(n int) error {
-	return fmt.Errorf("append of %d bytes: %w (at most %d bytes)", n, ErrTooLarge, MaxEntryBytes)
+func tooLarge(n, limit int) error {
+	return fmt.Errorf("append of %d bytes: %w (at most %d bytes)", n, ErrTooLarge, limit)
 }
 
 // First returns the offset of the first record. If the append fails, another record may get this offset.
@@ -389,11 +387,11 @@ func (l *Log) submit(payloads []payload) Pending {
 var bodies = sync.Pool{New: func() any { return new([]byte) }}
 
 // CheckRecords returns the length of the uncompressed batch that [Log.Append] makes of records at time now. The error
-// wraps ErrTooLarge if the batch exceeds MaxEntryBytes, or if a record exceeds batch.MaxRecordBytes.
+// wraps ErrTooLarge if the batch exceeds MaxBatchBytes, or if a record exceeds batch.MaxRecordBytes.
 func CheckRecords(records []Record, now int64) (size int, err error) {
 	size = batch.Size(records, now)
-	if size > MaxEntryBytes {
-		return 0, tooLarge(size)
+	if size > MaxBatchBytes {
+		return 0, tooLarge(size, MaxBatchBytes)
 	}
 	for i := range records {
 		if n := len(records[i].Key) + len(records[i].Value); n > batch.MaxRecordBytes {
@@ -444,7 +442,7 @@ func (l *Log) enqueue(payloads []payload) (*group, uint64, error) {
 		return nil, 0, fmt.Errorf("append entry %d of term %d after entry %d of term %d: %w", w.index, w.term, p.Index, p.Term, ErrNotNext)
 	}
 	if w.index == 0 {
-		w.term = max(p.Term, l.term)
+		w.term = max(p.Term, standaloneTerm)
 	}
 	if err := l.checkKinds(payloads); err != nil {
 		return nil, 0, err
@@ -463,13 +461,13 @@ func (l *Log) enqueue(payloads []payload) (*group, uint64, error) {
 	return g, p.Offset, nil
 }
 
-// checkKinds returns an error if an entry of KindData would follow one of KindBatches, or if it does not come from
+// checkKinds returns an error if an entry of KindData would follow one of KindBatches, or if an entry does not come from
 // replication although the log has topics. l.mu is held.
 func (l *Log) checkKinds(payloads []payload) error {
 	last := l.tail.kind
 	for i := range payloads {
 		w := &payloads[i]
-		if w.kind == KindData && (last == KindBatches || w.index == 0 && l.topics.Load()) {
+		if w.kind == KindData && last == KindBatches || w.index == 0 && l.topics.Load() {
 			return fmt.Errorf("append at offset %d: %w", l.tail.place.Offset, ErrTopics)
 		}
 		if w.kind != KindControl {

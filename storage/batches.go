@@ -101,8 +101,6 @@ func (r *RecordReader) start(kind Kind, first uint64, body []byte, from uint64) 
 	return err
 }
 
-var errNoRecord = errors.New("the entry does not have the record")
-
 // more reports whether there are batches after the current one.
 func (r *RecordReader) more() bool { return r.row < r.table.Len() }
 
@@ -131,10 +129,10 @@ func (r *RecordReader) open(body []byte, first uint64) (err error) {
 }
 
 // batchWith returns the batch of a data entry that holds the record at offset, and the offset of the batch's first
-// record. It returns errNoRecord if the entry does not have this batch.
+// record. It returns ErrNoRecord if the entry does not have this batch.
 func batchWith(h *layout.EntryHeader, body []byte, offset uint64) (b []byte, first uint64, err error) {
 	if offset < h.Offset {
-		return nil, 0, errNoRecord
+		return nil, 0, ErrNoRecord
 	}
 	if h.Kind != layout.KindBatches {
 		return body, h.Offset, nil
@@ -153,5 +151,5 @@ func batchWith(h *layout.EntryHeader, body []byte, offset uint64) (b []byte, fir
 		}
 		first += uint64(row.Count)
 	}
-	return nil, 0, errNoRecord
+	return nil, 0, ErrNoRecord
 }

@@ -113,8 +113,8 @@ func TestBatchesEndData(t *testing.T) {
 	// Control entries remain when retention has removed all records. Then the state decides.
 	require.NoError(t, l.SetState(State{Topics: true}))
 	for range 40 {
-		_, err := l.AppendControl(make([]byte, 1000)).Wait()
-		require.NoError(t, err)
+		last := l.LastPlace()
+		require.NoError(t, l.WriteEntries(NewEntry(last.Index+1, last.Term, KindControl, make([]byte, 1000))))
 	}
 	ex.Advance(0)
 	require.NoError(t, l.TruncatePrefix(l.LastPlace().Index))
@@ -211,7 +211,7 @@ func rawRecords(t *testing.T, l *Log, offset, limit uint64) (out []Record) {
 		if len(raw.Bytes) == 0 {
 			return out
 		}
-		offset = raw.EndOffset(offset)
+		offset = raw.Next
 		entries, err := NewEntryReader(raw)
 		require.NoError(t, err)
 		for {

@@ -120,22 +120,6 @@ func (l *Log) StartFrom(index uint64) (Place, bool) {
 	return Place{}, false
 }
 
-// StartBefore returns the start of the newest segment from which on the log has at least n bytes of entries. If there
-// are fewer after the base, it returns the base: see [Log.FirstPlace].
-func (l *Log) StartBefore(n int64) Place {
-	segments := *l.segments.Load()
-	base := l.base.Load().Index
-	for _, s := range slices.Backward(segments) {
-		if s.before.Index < base {
-			break
-		}
-		if n -= s.end.Load() - layout.SegmentHeaderSize; n <= 0 {
-			return s.before
-		}
-	}
-	return l.FirstPlace()
-}
-
 // PlaceAfter returns the place after the entry with this index: the entry's index, term and chain, and the next offset.
 // The entry may be written but not yet visible to readers, or the last one before the base: see [Log.FirstPlace].
 // PlaceAfter reads and verifies only the entry's header.
@@ -341,6 +325,14 @@ func (s *segment) headerOf(offset uint64) (e foundEntry, err error) {
 		return e, s.corrupt(e.pos, e.h.Index, offset, err)
 	}
 	return e, nil
+}
+
+// RecordKind returns the kind of the newest entry with records: KindData or KindBatches. It returns 0 if there is none. It ignores
+// segments that were damaged when the log was opened.
+func (l *Log) RecordKind() Kind {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.tail.kind
 }
 
 // kindOfLast returns the kind of the last data entry in segments, or 0 if there is none. It skips damaged segments.

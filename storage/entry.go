@@ -11,6 +11,8 @@ const (
 	// MaxEntryBytes is the maximum length of an entry's body, in bytes: 10 MiB of batches, and 32 KiB for their table and
 	// headers. It holds for every entry of every log, also after cleaning. Zue's frames are sized to carry such an entry.
 	MaxEntryBytes = layout.MaxEntryBytes
+	// MaxBatchBytes is the maximum length of a batch, in bytes. It leaves room in an entry for a table with one row.
+	MaxBatchBytes = MaxEntryBytes - 28
 	// MaxDecompressedBytes is the maximum length of a batch's records after decompression, in bytes.
 	MaxDecompressedBytes = 32 << 20
 )
@@ -19,14 +21,14 @@ const (
 type Kind uint8
 
 const (
-	// KindData is the kind of an entry whose body is a record batch.
+	// KindData is the kind of a plain entry, whose body is a record batch. [Log.Append] writes such entries, and a server never does.
 	KindData Kind = layout.KindData
 	// KindControl is the kind of an entry without records, which takes up no offset. The caller of [Log.AppendEntries]
 	// chooses its body, which may be empty. Replication uses control entries for changes of the leader or the
 	// membership.
 	KindControl Kind = layout.KindControl
-	// KindBatches is the kind of an entry with the batches of several partitions, or with a batch whose offsets in its
-	// partition differ from the offsets in the log. Its body starts with a table (see [batch.Table]); the batches follow.
+	// KindBatches is the kind of an entry with the batches of one or more partitions.
+	// Its body starts with a table (see [batch.Table]); the batches follow.
 	// After such an entry, the log has no entry of KindData any more.
 	KindBatches Kind = layout.KindBatches
 )
@@ -75,6 +77,20 @@ func CheckBody(kind Kind, body []byte, checksum uint32) error {
 func NewEntry(index, term uint64, kind Kind, body []byte) Entry {
 	sum, _ := layout.BodyChecksum(uint8(kind), body)
 	return Entry{Index: index, Term: term, Kind: kind, Body: body, Checksum: sum, Born: sum}
+}
+
+// WithTable returns a plain entry (KindData) as an entry of KindBatches, in which its batch belongs to partition 0 and keeps its offsets.
+// previousChain is the hash chain of the entry before the result. The new body is a copy. The error wraps ErrTooLarge if the batch exceeds MaxBatchBytes.
+func (e *Entry) WithTable(previousChain uint64) (Entry, error) {
+	if len(e.Body) > MaxBatchBytes {
+		return Entry{}, tooLarge(len(e.Body), MaxBatchBytes)
+	}
+	row := batch.Row{Count: e.Span, Offset: e.Offset, Length: uint32(len(e.Body)), Checksum: e.Checksum}
+	table := batch.AppendTable(make([]byte, 0, batch.TableBytes(1)+len(e.Body)), []batch.Row{row})
+	sum := batch.Checksum(table)
+	h := layout.EntryHeader{Index: e.Index, Offset: e.Offset, Term: e.Term, Mark: e.Mark, Span: e.Span, Kind: layout.KindBatches, BodyCRC: sum, BornCRC: sum}
+	h.Chain = h.Link(previousChain)
+	return asEntry(&h, append(table, e.Body...)), nil
 }
 
 // Place is a point between two entries. It says which entry can come next. The zero Place is the start of the log.

@@ -31,7 +31,7 @@ var (
 	ErrShared = errors.New("the log belongs to a node of a cluster with several members; only zue-server can open it, and zuedump can show it")
 	// ErrTopics says that the log has topics, so that only a server can append records to it. See [State] and
 	// [KindBatches].
-	ErrTopics = errors.New("the log has topics; only zue-server can append to it")
+	ErrTopics = errors.New("a server has used this log, so only zue-server can append to it")
 	// ErrNotNext says that an entry does not have the next index, or has a lower term than the entry before.
 	ErrNotNext = errors.New("entry does not follow the last one")
 	// ErrNotAtEnd says that a conditional append did not find the end offset that it was given. Replication returns it.

@@ -113,7 +113,7 @@ func (f *tableFilter) filter(h *layout.EntryHeader, body []byte) (left []byte, c
 	h.BodyCRC = batch.Checksum(f.body)
 	f.body = append(append(f.body, body[len(t):unchanged]...), f.batches...)
 	if len(f.body) > MaxEntryBytes {
-		return nil, false, tooLarge(len(f.body))
+		return nil, false, tooLarge(len(f.body), MaxEntryBytes)
 	}
 	return f.body, true, nil
 }
@@ -141,7 +141,7 @@ func (f *tableFilter) ask(index uint64, row *batch.Row, body []byte) ([]byte, er
 		err = fmt.Errorf("%w: the last offset delta is %d", batch.ErrMalformed, h.LastOffsetDelta)
 	}
 	if err == nil && len(left) > MaxEntryBytes {
-		err = tooLarge(len(left))
+		err = tooLarge(len(left), MaxEntryBytes)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("replace the batch of partition %d at offset %d: %w", row.Partition, row.Offset, err)

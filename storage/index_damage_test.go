@@ -183,17 +183,17 @@ func TestUnreadableIndexes(t *testing.T) {
 	require.NoError(t, l.Close())
 }
 
-// ReadData must verify a long entry each time, even if an earlier read has found it undamaged. (Found by the simulator, seed 1226371435.)
+// ReadRaw must verify a long entry each time, even if an earlier read has found it undamaged. (Found by the simulator, seed 1226371435.)
 func TestLongDataEntryDamagedInUse(t *testing.T) {
 	disk, name := vfs.NewMem(), "d/"+layout.SegmentName(1)
 	l := open(t, "d", Options{FS: disk, Executor: manual(), SegmentBytes: MinSegmentBytes})
 	appendValue(t, l, strings.Repeat("v", 2*checkedBlock)+"end of the value")
-	_, lease, err := l.ReadData(nil, 0, 1, Limit{})
+	_, lease, err := l.ReadRaw(0, 1, 0)
 	require.NoError(t, err)
 	lease.Release()
 
 	flipByte(t, disk, name, int64(bytes.Index(memFile(t, disk, name), []byte("end of the value"))))
-	_, _, err = l.ReadData(nil, 0, 1, Limit{})
+	_, _, err = l.ReadRaw(0, 1, 0)
 	require.ErrorIs(t, err, ErrCorrupt)
 	require.NoError(t, l.Close())
 }

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -38,7 +39,6 @@ type Log struct {
 	recovery  Recovery
 	cutFiles  []string      // names: see CutFiles
 	state     *stateFile    // its mutex may be locked while mu is held
-	term      uint64        // the lowest term for new entries
 	durable   atomic.Uint64 // the durable mark: all entries up to this index are durable
 	stats     stats
 	repairing sync.Mutex // held during Repair; mu may be locked while it is held
@@ -79,6 +79,8 @@ type view struct {
 	done     atomic.Bool           // Close was called
 	failure  atomic.Pointer[error] // see Err
 	unzip    unzipped              // the last compressed body that was read
+
+	recordIndexes recordIndexCache
 }
 
 // queue holds the groups of entries that are not written yet.
@@ -165,6 +167,9 @@ func (l *Log) open() error {
 	if err := l.refuseShared(); err != nil {
 		return err
 	}
+	if err := l.refuseReplacement(); err != nil {
+		return err
+	}
 	if err := l.openState(); err != nil {
 		return err
 	}
@@ -184,6 +189,19 @@ func (l *Log) open() error {
 		l.scheduleMark()
 	}
 	return nil
+}
+
+// refuseReplacement returns an error if a server has crashed while it was moving the files of two logs (docs/explanations/datadir.md).
+// The directory could look like an empty log, and the server would overwrite the files with new records when it continues.
+func (l *Log) refuseReplacement() error {
+	if l.opts.ManualCommit {
+		return nil // a server finishes the replacement first, and a listing of a large log takes long
+	}
+	names, err := l.fs.List(l.dir)
+	if slices.ContainsFunc(names, func(name string) bool { return name == "new.moving" || strings.HasPrefix(name, "new.for-") }) {
+		return fmt.Errorf("%w; it was interrupted while it replaced the log, so start it again", ErrTopics)
+	}
+	return err
 }
 
 // refuseShared returns ErrShared if only a replica may open the log. It changes nothing.

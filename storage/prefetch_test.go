@@ -161,23 +161,14 @@ func TestLoadFromMemoryPassesTheDisk(t *testing.T) {
 
 func TestReadWithStrictLimit(t *testing.T) {
 	l := open(t, "d", Options{FS: vfs.NewMem()})
-	for range 3 {
-		_, err := l.Append(Record{Value: make([]byte, 100)})
-		require.NoError(t, err)
-	}
-	require.NoError(t, l.WriteEntries(newEntryMaker(1, 3, 1, 100).next(4)))
-	for name, read := range map[string]func(Limit) ([]PartitionBatch, Lease, error){
-		"ReadData":      func(limit Limit) ([]PartitionBatch, Lease, error) { return l.ReadData(nil, 0, 3, limit) },
-		"ReadPartition": func(limit Limit) ([]PartitionBatch, Lease, error) { return l.ReadPartition(nil, 0, 0, 3, limit) },
-	} {
-		const framed = 170
-		for limit, want := range map[Limit]int{{0, false}: 1, {framed - 1, true}: 0, {framed, true}: 1, {2*framed - 1, false}: 1, {2 * framed, true}: 2} {
-			got, lease, err := read(limit)
-			lease.Release()
-			require.Len(t, got, want, "%s %v", name, limit)
-			if want == 0 {
-				require.ErrorIs(t, err, ErrBeyondLimit)
-			}
+	require.NoError(t, l.WriteEntries(newEntryMaker(1, 3, 1, 100).next(1)))
+	const framed = 170
+	for limit, want := range map[Limit]int{{0, false}: 1, {framed - 1, true}: 0, {framed, true}: 1, {2*framed - 1, false}: 1, {2 * framed, true}: 2} {
+		got, lease, err := l.ReadPartition(nil, 0, 0, 3, limit)
+		lease.Release()
+		require.Len(t, got, want, "%v", limit)
+		if want == 0 {
+			require.ErrorIs(t, err, ErrBeyondLimit)
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"runtime/debug"
 
 	"github.com/zue-log/zue/storage/internal/layout"
@@ -25,24 +26,27 @@ type RawEntries struct {
 }
 
 // FormatCleaned is the Format of entries from a cleaned segment (see [Log.Clean]). They are stored in the same way, but
-// entries may be missing before, between and after them. (A server uses 2 for something else.)
+// entries may be missing before, between and after them.
 const FormatCleaned = 3
 
-// EndOffset returns the offset after the last record, or offset if there are no entries.
-func (r *RawEntries) EndOffset(offset uint64) uint64 {
-	for b := r.Bytes; len(b) >= layout.EntryHeaderSize; {
-		bodyLen, first, span := layout.Hop(b)
-		offset = first + uint64(span)
-		b = b[min(layout.EntrySize(bodyLen), int64(len(b))):]
+// Entries returns the entries without verifying them again. So r must come from a read of this process, whose lease is not released.
+func (r RawEntries) Entries() iter.Seq[Entry] {
+	return func(yield func(Entry) bool) {
+		for rest := r.Bytes; len(rest) > 0; {
+			h, body, next := splitVerified(rest)
+			if !yield(asEntry(&h, body)) {
+				return
+			}
+			rest = next
+		}
 	}
-	return offset
 }
 
 // ReadRaw returns the entry that holds the record at offset or, if this entry was removed (see [Log.Clean]), the next
-// one, and the entries after it in the same segment, as they are stored. An [EntryReader] decodes them, possibly on another machine. The entries have only records that are visible to
+// one, and the entries after it in the same segment, as they are stored. [RawEntries.Entries] decodes them. The entries have only records that are visible to
 // readers, and come before offset limit, which must be the first offset of an entry. They take up at most maxBytes
-// together; but ReadRaw returns at least one entry, even if that is longer. Their checksums have been verified as
-// [Log.Read] does it. The bytes are in the mapped file and stay valid until the lease is released.
+// together; but ReadRaw returns at least one entry, even if that is longer. Each call verifies their
+// checksums. The bytes are in the mapped file and stay valid until the lease is released.
 //
 // If offset is the end offset, or at least limit, ReadRaw returns no entries, and the lease need not be released. The
 // same holds if all entries from offset to limit were removed; then RawEntries.Next is limit, or the end offset if that
@@ -59,16 +63,12 @@ func (l *Log) ReadRaw(offset, limit uint64, maxBytes int) (RawEntries, Lease, er
 			return nil, nil
 		}
 		for {
-			skipped := raw.Next > offset
 			s, err := l.holder(raw.Next)
 			if err == nil {
 				raw, err = s.raw(raw.Next, min(end, limit), maxBytes, l.disk)
 			}
 			if len(raw.Bytes) > 0 {
 				l.readAhead(s)
-				if skipped {
-					raw.Format = FormatCleaned // only this format allows a gap before the first entry
-				}
 			}
 			if err != nil || len(raw.Bytes) > 0 {
 				return s, err
@@ -91,14 +91,20 @@ func (s *segment) raw(offset, end uint64, maxBytes int, disk *diskReads) (raw Ra
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	limit := s.end.Load()
 	s.loadFrom(offset, maxBytes, disk)
-	e, err := s.entryWith(offset, limit)
+	pos, _, err := s.locate(offset, limit)
 	if errors.Is(err, ErrNoRecord) {
 		return RawEntries{Next: min(s.last.Offset, end)}, nil
 	}
 	if err != nil {
 		return raw, err
 	}
-	pos, h := e.pos, e.h
+	h, _, err := layout.ParseEntry(s.b[pos:limit], s.seed)
+	if err == nil {
+		err = s.reaches(&h, offset)
+	}
+	if err != nil {
+		return raw, s.corrupt(pos, h.Index, offset, err)
+	}
 	if h.Offset >= end {
 		return RawEntries{Next: end}, nil
 	}
@@ -108,7 +114,7 @@ func (s *segment) raw(offset, end uint64, maxBytes int, disk *diskReads) (raw Ra
 		if first >= end || uint64(span) > end-first || stop+layout.EntrySize(bodyLen)-pos > int64(maxBytes) {
 			break
 		}
-		next, _, err := s.entry(stop, limit)
+		next, _, err := layout.ParseEntry(s.b[stop:limit], s.seed)
 		if err != nil || next.Continues(h.After(), s.cleaned) != nil {
 			break // a read that starts at this entry returns the error
 		}
@@ -131,82 +137,6 @@ func (s *segment) loadFrom(offset uint64, n int, disk *diskReads) {
 	pages.load(int64(p.Entry), int64(min(n, maxLoadAhead)))
 }
 
-// ReadData is like [Log.ReadPartition] for the entries of [KindData], each of which is one batch. Their offsets are global
-// ones. end must be the first offset of an entry, or the end offset. Unlike [Log.Read], it verifies a long entry each time.
-func (l *Log) ReadData(dst []PartitionBatch, offset, end uint64, limit Limit) ([]PartitionBatch, Lease, error) {
-	var out []PartitionBatch
-	s, err := l.consistent(func() (*segment, error) {
-		out = dst
-		end := min(end, l.end.Load())
-		for next := max(offset, l.FirstOffset()); next < end; next = max(next, l.FirstOffset()) {
-			s, err := l.holder(next)
-			if errors.Is(err, ErrOutOfRange) && next < l.FirstOffset() {
-				continue // the segment was removed in the meantime
-			}
-			if err == nil {
-				out, next, err = s.data(dst, next, end, limit, l.disk)
-			}
-			if len(out) > len(dst) {
-				l.readAhead(s)
-			}
-			if err != nil || len(out) > len(dst) {
-				return s, err
-			}
-			Lease{s}.Release()
-		}
-		return nil, nil
-	})
-	if err != nil {
-		return dst, Lease{}, l.readError(offset, s, err)
-	}
-	return out, Lease{s}, nil
-}
-
-// data implements ReadData for a segment. Only in a cleaned segment, it may find no batch; the records before next were removed then.
-func (s *segment) data(dst []PartitionBatch, offset, end uint64, limit Limit, disk *diskReads) (out []PartitionBatch, next uint64, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	stop := s.end.Load()
-	s.loadFrom(offset, limit.Bytes, disk)
-	pos, _, err := s.locate(offset, stop)
-	if err != nil && !errors.Is(err, ErrNoRecord) {
-		return dst, 0, err
-	}
-	var last layout.EntryHeader
-	for out = dst; pos < stop; pos += layout.EntrySize(last.BodyLen) {
-		h, body, err := layout.SplitEntry(s.b[pos:stop], s.seed)
-		wanted := err == nil && h.Offset < end && h.Kind == layout.KindData
-		if wanted && !limit.take(len(out)-len(dst), len(body)) {
-			if len(out) == len(dst) {
-				return dst, 0, ErrBeyondLimit
-			}
-			break
-		}
-		if wanted {
-			err = layout.CheckBody(h.Kind, body, h.BodyCRC)
-		}
-		switch {
-		case err != nil:
-		case last.Index == 0:
-			err = s.reaches(&h, offset)
-		default:
-			err = h.Continues(last.After(), s.cleaned)
-		}
-		switch {
-		case err != nil && len(out) == len(dst):
-			return dst, 0, s.corrupt(pos, h.Index, offset, err)
-		case err != nil || h.Offset >= end || h.Kind == layout.KindBatches: // a read that starts at a damaged entry returns the error
-			return out, end, nil
-		case h.Kind == layout.KindData:
-			out = append(out, PartitionBatch{Offset: h.Offset, Term: h.Term, Checksum: h.BodyCRC, Body: body})
-		}
-		last = h
-	}
-	if s.cleaned {
-		return out, s.last.Offset, nil
-	}
-	return out, end, nil
-}
-
 // WaitFor waits until the end offset is greater than offset. Otherwise it returns the error of ctx, or ErrClosed.
 func (l *Log) WaitFor(ctx context.Context, offset uint64) error {
 	err := l.grown.wait(ctx, func() bool { return l.end.Load() > offset || l.done.Load() })
@@ -216,7 +146,7 @@ func (l *Log) WaitFor(ctx context.Context, offset uint64) error {
 	return err
 }
 
-// EntryReader decodes the entries that [Log.ReadRaw] has returned. For each entry, it verifies the checksums of the
+// EntryReader decodes the entries that [Log.ReadStored] has returned, possibly on another machine. For each entry, it verifies the checksums of the
 // header and the body, and that the entry follows the one before it. Entries of a cleaned segment need only have
 // ascending offsets.
 type EntryReader struct {

@@ -51,13 +51,9 @@ func (l Lease) Append(dst, b []byte) (out []byte, err error) {
 //
 // Errors: *OffsetError if the log does not have the offset; ErrNoRecord if the record was removed; *CorruptionError if
 // the record's entry is damaged; *FaultError; ErrClosed.
-func (l *Log) Read(offset uint64) (Record, Lease, error) { return l.ReadReserving(offset, nil) }
-
-// ReadReserving is like [Log.Read], for callers that bound their memory. If the record is in a compressed batch, it first
-// calls reserve with the bytes that the decompressed batch takes. If reserve fails, the error wraps its error.
-func (l *Log) ReadReserving(offset uint64, reserve func(bytes int) error) (Record, Lease, error) {
+func (l *Log) Read(offset uint64) (Record, Lease, error) {
 	var rec Record
-	lease, err := l.readAt(offset, func(s *segment) error { return s.read(offset, unzipper{&l.unzip, reserve}, &rec) })
+	lease, err := l.readAt(offset, func(s *segment) error { return s.read(offset, unzipper{cache: &l.unzip}, &rec) })
 	if err != nil {
 		return Record{}, Lease{}, err
 	}
@@ -141,6 +137,7 @@ func (l *Log) report(err error) {
 	if damage, ok := errors.AsType[*CorruptionError](err); ok {
 		l.stats.corruptions.Add(1)
 		l.suspect(damage.Path)
+		l.recordIndexes.clear()
 		if hook := l.opts.Events.Corrupted; hook != nil {
 			hook(damage)
 		}
@@ -225,10 +222,13 @@ func (s *segment) read(offset uint64, z unzipper, rec *Record) (err error) {
 	}
 	err = e.read(offset, z, rec)
 	switch {
-	case err == nil, errors.Is(err, errReserve):
-		return err
-	case (s.cleaned || Kind(e.h.Kind) == KindBatches) && errors.Is(err, errNoRecord):
+	case err == nil:
+		return nil
+	case (s.cleaned || Kind(e.h.Kind) == KindBatches) && errors.Is(err, ErrNoRecord):
 		return ErrNoRecord // the checksum of the entry is right
+	}
+	if errors.Is(err, ErrNoRecord) {
+		err = errors.New("the entry does not have the record")
 	}
 	return s.corrupt(e.pos, e.h.Index, offset, err)
 }
@@ -256,30 +256,29 @@ func (s *segment) entryWith(offset uint64, end int64) (e foundEntry, err error) 
 	return e, nil
 }
 
-// read decodes the record at offset, or returns errNoRecord.
+// read decodes the record at offset, or returns ErrNoRecord.
 func (e *foundEntry) read(offset uint64, z unzipper, rec *Record) error {
 	body, first, err := batchWith(&e.h, e.body, offset)
 	if err != nil {
 		return err
 	}
-	r, err := z.reader(&e.h, first, body)
-	if err == nil && e.record > 0 {
-		err = r.Seek(e.record)
+	r, err := z.reader(batchIn(&e.h, first), first, body)
+	if err != nil {
+		return err
 	}
-	for err == nil {
-		at := r.Position()
-		here, ok, err := r.Skip()
-		switch {
-		case err != nil:
-			return err
-		case !ok || here > offset:
-			return errNoRecord
-		case here == offset:
-			if err = r.Seek(at); err == nil {
-				_, err = r.Next(rec)
-			}
+	return findRecord(&r, e.record, offset, rec)
+}
+
+// findRecord decodes the record at offset, or returns ErrNoRecord. It looks from a position in the batch on; 0 stands for the first record.
+func findRecord(r *batch.Reader, position int, offset uint64, rec *Record) error {
+	if position > 0 {
+		if err := r.Seek(position); err != nil {
 			return err
 		}
+	}
+	found, err := r.Find(offset, rec)
+	if err == nil && !found {
+		return ErrNoRecord
 	}
 	return err
 }
@@ -456,13 +455,24 @@ type unzipped struct {
 }
 
 type unzippedBody struct {
-	chain uint64 // of the entry; identifies it
-	sum   uint32 // checksum in the entry's header
-	first uint64 // offset of the batch's first record
-	body  []byte // decompressed
+	id   batchID
+	body []byte // decompressed
 }
 
-// unzipper decompresses batches for one reader. If reserve is not nil, it can refuse: see [Log.ReadReserving].
+// batchID identifies a batch for a cache, either by its entry or by its segment.
+type batchID struct {
+	container uint64 // the hash chain of the entry, or the first index of the segment
+	position  uint64 // the batch's global offset, or its position in the segment
+	seed      uint32 // of the segment, which changes when it is cleaned
+	checksum  uint32 // of the entry's body, or of the batch
+}
+
+// batchIn returns the id of the batch in the entry h that starts at offset first.
+func batchIn(h *layout.EntryHeader, first uint64) batchID {
+	return batchID{container: h.Chain, position: first, checksum: h.BodyCRC}
+}
+
+// unzipper decompresses batches for one reader. If reserve is not nil, it can refuse: see [Log.ReadPartitionRecord].
 type unzipper struct {
 	cache   *unzipped
 	reserve func(bytes int) error
@@ -471,8 +481,8 @@ type unzipper struct {
 // errReserve marks an error of unzipper.reserve, which is no damage.
 var errReserve = errors.New("decompress")
 
-// reader returns a reader of the records of a verified batch, which is in the entry h and starts at offset first.
-func (z unzipper) reader(h *layout.EntryHeader, first uint64, body []byte) (batch.Reader, error) {
+// reader returns a reader of the records of a verified batch, which starts at offset first.
+func (z unzipper) reader(id batchID, first uint64, body []byte) (batch.Reader, error) {
 	r, err := batch.NewReader(body, first)
 	if err == nil || !errors.Is(err, batch.ErrCompressed) {
 		return r, err
@@ -483,13 +493,13 @@ func (z unzipper) reader(h *layout.EntryHeader, first uint64, body []byte) (batc
 		}
 	}
 	if p := z.cache.last.Load(); p != nil {
-		if last := p.Value(); last != nil && last.chain == h.Chain && last.sum == h.BodyCRC && last.first == first {
+		if last := p.Value(); last != nil && last.id == id {
 			return batch.NewReader(last.body, first)
 		}
 	}
 	if body, err = batch.Decompress(nil, body, MaxDecompressedBytes); err != nil {
 		return batch.Reader{}, err
 	}
-	z.cache.last.Store(new(weak.Make(&unzippedBody{h.Chain, h.BodyCRC, first, body})))
+	z.cache.last.Store(new(weak.Make(&unzippedBody{id, body})))
 	return batch.NewReader(body, first)
 }

@@ -75,10 +75,6 @@ func (l *Log) recover() (err error) {
 		}
 	}
 	l.written = r.at
-	l.term = standaloneTerm
-	if !l.opts.ManualCommit && len(l.state.now.User.Data) > 0 {
-		l.term = r.at.Term + 1
-	}
 	l.durable.Store(r.at.Index)
 	l.tail = tail{place: r.at}
 	if l.tail.kind, err = kindOfLast(r.segments); err != nil {

@@ -207,7 +207,7 @@ func (m *repairTest) whole(l *Log) {
 			}
 			require.Equal(m.t, m.peer[e.Index-1].Body, e.Body)
 		}
-		offset = raw.EndOffset(offset)
+		offset = raw.Next
 		lease.Release()
 	}
 	it, err := l.Iterate(0)

@@ -14,12 +14,13 @@ import (
 )
 
 // The methods in this file read batches by segment, for retention and compaction. They never assume that entries or
-// batches are consecutive, because a cleaned segment lacks some.
+// batches are consecutive, because a cleaned segment lacks some. Except for ReadBatches, they use the partition indexes, so they
+// find only batches in entries of KindBatches.
 
 // PartitionEnds finds out where partitions end at a place in the log. It looks at the entries after index after, up to
 // index last. For each partition that has batches there and that wanted accepts, it calls visit with the offset after
 // the last of these batches. It calls visit once per partition and segment, so several times with ascending offsets if
-// the entries are in several segments. Batches in entries of KindData belong to partition 0.
+// the entries are in several segments.
 //
 // All these entries must be committed. PartitionEnds reads and verifies only the last batches, and the partition
 // indexes.
@@ -66,32 +67,17 @@ func (l *Log) acquireNext(after, last uint64) (s *segment, end uint64, err error
 
 func (l *Log) partitionEnds(s *segment, after, last uint64, wanted func(uint32) bool, visit func(uint32, uint64)) (err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	rows, plain, err := l.contents(s)
+	rows, err := l.allRows(s)
 	if err != nil {
 		return err
 	}
-	from, first, err := s.entryAfter(after)
+	from, _, err := s.entryAfter(after)
 	if err != nil {
 		return err
 	}
 	to, _, err := s.entryAfter(last)
 	if err != nil || from == to {
 		return err
-	}
-	if plain = min(plain, to); from < plain && wanted(0) {
-		end := first.Offset
-		_, _, err := s.seek(s.ix.findEntry(uint32(plain-1)), func(pos int64, h *layout.EntryHeader) bool {
-			if pos < plain {
-				end = h.After().Offset
-			}
-			return pos >= plain
-		})
-		if err != nil {
-			return err
-		}
-		if end > first.Offset {
-			visit(0, end)
-		}
 	}
 	newest := rows.newest(from, to, wanted)
 	// Read the disk in order.
@@ -127,8 +113,7 @@ func (r partitionRows) newest(from, to int64, wanted func(partition uint32) bool
 
 // StartForSize returns the greatest offset from which on the batches of a partition take up at least minBytes together, or else
 // the offset of its first batch. At least the last batch stays. StartForSize ignores batches from offset end on; the
-// caller must know that the records before end are committed. Batches in entries of KindData belong to partition 0, and
-// count with their entries' headers. If the log has no batch of the partition before end, StartForSize returns end.
+// caller must know that the records before end are committed. If the log has no batch of the partition before end, StartForSize returns end.
 //
 // Errors: *CorruptionError, *FaultError, ErrClosed.
 func (l *Log) StartForSize(partition uint32, end uint64, minBytes int64) (start uint64, err error) {
@@ -145,9 +130,6 @@ func (l *Log) StartForSize(partition uint32, end uint64, minBytes int64) (start 
 			}
 		}
 	}
-	if err == nil && partition == 0 {
-		start, err = l.plainStart(start, minBytes)
-	}
 	if err != nil {
 		l.report(err)
 		return 0, fmt.Errorf("find the start of partition %d: %w", partition, err)
@@ -156,7 +138,7 @@ func (l *Log) StartForSize(partition uint32, end uint64, minBytes int64) (start 
 }
 
 // PartitionBytes returns the length of a partition's batches that begin at or after offset start, and before offset end. So the results for
-// adjacent ranges add up. It reads indexes, and no batches. Entries of KindData count with their headers, and with the control entries between them.
+// adjacent ranges add up. It reads indexes, and no batches.
 //
 // Errors: *CorruptionError, *FaultError, ErrClosed.
 func (l *Log) PartitionBytes(partition uint32, start, end uint64) (bytes int64, err error) {
@@ -176,59 +158,7 @@ func (l *Log) PartitionBytes(partition uint32, start, end uint64) (bytes int64, 
 		}
 		end = rows[0].Offset
 	}
-	if partition != 0 || end <= start {
-		return bytes, nil
-	}
-	plain, err := l.plainBytes(start, end)
-	if err != nil {
-		l.report(err)
-		return 0, fmt.Errorf("measure partition 0: %w", err)
-	}
-	return bytes + plain, nil
-}
-
-// plainBytes continues PartitionBytes with the entries of KindData.
-func (l *Log) plainBytes(start, end uint64) (bytes int64, err error) {
-	segments, after := *l.segments.Load(), uint64(0)
-	if n := sort.Search(len(segments), func(i int) bool { return segments[i].before.Offset > start }); n > 0 {
-		after = segments[n-1].before.Index
-	}
-	for more := true; more && after < math.MaxUint64; {
-		s, last, err := l.acquireNext(after, math.MaxUint64)
-		if err != nil || s == nil {
-			return bytes, err
-		}
-		var n int64
-		n, more, err = l.plainBytesIn(s, start, end)
-		Lease{s}.Release()
-		if err != nil {
-			return 0, err
-		}
-		bytes, after = bytes+n, last
-	}
 	return bytes, nil
-}
-
-// plainBytesIn is plainBytes for one segment. more reports that the next segment may have further entries.
-func (l *Log) plainBytesIn(s *segment, start, end uint64) (bytes int64, more bool, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	rows, plain, err := l.contents(s)
-	if err != nil {
-		return 0, false, err
-	}
-	position := func(offset uint64) (int64, error) { // of the entry with this offset
-		_, p := s.ix.find(uint32(min(offset-min(offset, s.before.Offset), math.MaxUint32)))
-		pos, _, err := s.seek(int64(p.Entry), func(pos int64, h *layout.EntryHeader) bool {
-			return pos >= plain || h.Kind == layout.KindData && h.After().Offset > offset
-		})
-		return min(pos, plain), err
-	}
-	from, err := position(start)
-	if err != nil {
-		return 0, false, err
-	}
-	to, err := position(end)
-	return to - from, len(rows) == 0 && to == plain, err
 }
 
 // rowsBefore returns the rows of a partition in the segment with its last batch that starts before offset end, up to
@@ -252,77 +182,8 @@ func (l *Log) rowsBefore(partition uint32, end uint64) (out []layout.PartitionRo
 	return out, err
 }
 
-// plainStart continues StartForSize with the entries of KindData before offset start.
-func (l *Log) plainStart(start uint64, minBytes int64) (uint64, error) {
-	segments := *l.segments.Load()
-	for i := len(segments) - 1; i >= 0 && minBytes > 0; i-- {
-		s := segments[i]
-		if s.before.Offset >= start {
-			continue
-		}
-		if l.done.Load() {
-			return 0, ErrClosed
-		}
-		err := s.pin()
-		if errors.Is(err, errGone) {
-			segments = *l.segments.Load()
-			i = len(segments)
-			continue
-		}
-		if err != nil {
-			return 0, err
-		}
-		start, minBytes, err = l.plainStartIn(s, start, minBytes)
-		Lease{s}.Release()
-		if err != nil {
-			return 0, err
-		}
-	}
-	return start, nil
-}
-
-// plainStartIn goes back from offset start through the entries of KindData in s, until they take up minBytes. It returns the
-// offset at which it has stopped, and the bytes that are still missing.
-func (l *Log) plainStartIn(s *segment, start uint64, minBytes int64) (first uint64, missing int64, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	_, plain, err := l.contents(s)
-	if err != nil {
-		return 0, 0, err
-	}
-	_, p := s.ix.find(uint32(min(start-1-s.before.Offset, math.MaxUint32)))
-	if int64(p.Entry) >= plain {
-		p.Entry = layout.SegmentHeaderSize
-	}
-	newest := start
-	to, _, err := s.seek(int64(p.Entry), func(pos int64, h *layout.EntryHeader) bool {
-		if pos < plain && h.Offset < start && h.Kind == layout.KindData {
-			newest = h.Offset
-		}
-		return pos >= plain || h.Offset >= start
-	})
-	if err != nil || newest == start {
-		return start, minBytes, err // there are only control entries
-	}
-	from := to - minBytes
-	first, missing = start, max(layout.SegmentHeaderSize-from, 1)
-	_, _, err = s.seek(s.ix.findEntry(uint32(max(from, layout.SegmentHeaderSize))), func(pos int64, h *layout.EntryHeader) bool {
-		switch {
-		case pos >= to || h.Kind != layout.KindData:
-			return pos >= to
-		case pos <= from:
-			first, missing = h.Offset, 0
-		case missing > 0:
-			first = h.Offset
-		}
-		return pos > from
-	})
-	return first, missing, err
-}
-
 // VisitRows calls visit for each batch in the segment that holds the entry with this index, with the offset of its
-// first record and its length. The batches are sorted by partition and offset. VisitRows reads the partition index
-// only. Entries of KindData have no rows there, so for them visit gets partition 0 and, for each index point, the size
-// of the entries up to the next point.
+// first record and its length. The batches are sorted by partition and offset. VisitRows reads the partition index only.
 //
 // Errors: *IndexError if the log has no such segment; *CorruptionError, *FaultError, ErrClosed.
 func (l *Log) VisitRows(index uint64, visit func(partition uint32, offset uint64, bytes int)) error {
@@ -346,30 +207,9 @@ func (l *Log) scanSegment(index uint64, scan func(s *segment) error) error {
 func (l *Log) visitRows(s *segment, visit func(partition uint32, offset uint64, bytes int)) (err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	end := s.end.Load() // before the rows, so that there is a row for each batch before end
-	rows, plain, err := l.contents(s)
+	rows, err := l.allRows(s)
 	if err != nil {
 		return err
-	}
-	if plain = min(plain, end); plain > layout.SegmentHeaderSize {
-		_, h, err := s.entryAfter(s.before.Index)
-		if err != nil {
-			return err
-		}
-		at := layout.Point{Entry: layout.SegmentHeaderSize, Offset: uint32(h.Offset - s.before.Offset)}
-		for i := range int(s.ix.count.Load()) {
-			if !s.ix.valid(i) {
-				continue
-			}
-			p := s.ix.point(i)
-			if int64(p.Entry) >= plain {
-				break
-			}
-			if p.Entry > at.Entry {
-				visit(0, s.before.Offset+uint64(at.Offset), int(p.Entry-at.Entry))
-				at = p
-			}
-		}
-		visit(0, s.before.Offset+uint64(at.Offset), int(plain-int64(at.Entry)))
 	}
 	for ; len(rows) > 0; rows = rows[layout.PartitionRowSize:] {
 		if r := layout.ParsePartitionRow(rows); int64(r.Position) < end {
@@ -449,16 +289,10 @@ func (s *segment) entryAfter(index uint64) (int64, layout.EntryHeader, error) {
 	return s.seek(from, func(_ int64, h *layout.EntryHeader) bool { return h.Index > index })
 }
 
-// contents returns all rows of s, and the position after its entries of KindData. In a log, entries of KindBatches come
-// after them.
-func (l *Log) contents(s *segment) (rows partitionRows, plain int64, err error) {
+// allRows returns the rows of all partitions in s.
+func (l *Log) allRows(s *segment) (partitionRows, error) {
 	if live := s.partitions.live.Load(); live != nil {
-		rows = live.sort()
-	} else {
-		rows, err = l.selectRows(s, (*sortedRows).all)
+		return live.sort(), nil
 	}
-	if err != nil || len(rows) == 0 {
-		return nil, s.end.Load(), err
-	}
-	return rows, int64(s.terms()[0].Position), nil
+	return l.selectRows(s, (*sortedRows).all)
 }

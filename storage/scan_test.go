@@ -25,7 +25,7 @@ type scanned struct {
 }
 
 // scan returns the batches of each segment, after comparing them with the model.
-func (m *partitionModel) scan(l *Log, plain uint64) (segments [][]scanned) {
+func (m *partitionModel) scan(l *Log) (segments [][]scanned) {
 	m.t.Helper()
 	want := m.batches
 	for len(want) > 0 && want[0].index < (*l.segments.Load())[0].first() {
@@ -36,17 +36,11 @@ func (m *partitionModel) scan(l *Log, plain uint64) (segments [][]scanned) {
 		err := l.ReadBatches(s.first(), func(index uint64, r batch.Row, body []byte) error {
 			require.Equal(m.t, batch.Checksum(body), r.Checksum)
 			require.Len(m.t, body, int(r.Length))
-			size := int64(r.Length)
-			if index <= plain {
-				size = layout.EntrySize(r.Length)
-				require.EqualValues(m.t, []uint64{0, index - 1}, []uint64{uint64(r.Partition), r.Offset})
-			} else {
-				b := want[0]
-				require.Equal(m.t, b.index, index)
-				require.Equal(m.t, b.part, decodePart(m.t, r.Partition, PartitionBatch{Offset: r.Offset, Checksum: r.Checksum, Body: body}))
-				want = want[1:]
-			}
-			out = append(out, scanned{r, index, size})
+			b := want[0]
+			require.Equal(m.t, b.index, index)
+			require.Equal(m.t, b.part, decodePart(m.t, r.Partition, PartitionBatch{Offset: r.Offset, Checksum: r.Checksum, Body: body}))
+			want = want[1:]
+			out = append(out, scanned{r, index, int64(r.Length)})
 			return nil
 		})
 		require.NoError(m.t, err)
@@ -57,13 +51,13 @@ func (m *partitionModel) scan(l *Log, plain uint64) (segments [][]scanned) {
 }
 
 // checkScans compares the results of the methods in scan.go with those of ReadBatches.
-func (m *partitionModel) checkScans(l *Log, plain uint64) {
+func (m *partitionModel) checkScans(l *Log) {
 	m.t.Helper()
-	segments := m.scan(l, plain)
+	segments := m.scan(l)
 	var all []scanned
 	for i, batches := range segments {
 		all = append(all, batches...)
-		m.checkRows(l, (*l.segments.Load())[i].first(), batches, plain)
+		m.checkRows(l, (*l.segments.Load())[i].first(), batches)
 	}
 
 	last := l.LastPlace().Index
@@ -115,7 +109,7 @@ func (m *partitionModel) checkScans(l *Log, plain uint64) {
 }
 
 // checkRows compares VisitRows with the batches of a segment.
-func (m *partitionModel) checkRows(l *Log, index uint64, batches []scanned, plain uint64) {
+func (m *partitionModel) checkRows(l *Log, index uint64, batches []scanned) {
 	m.t.Helper()
 	type row struct {
 		partition uint32
@@ -123,15 +117,8 @@ func (m *partitionModel) checkRows(l *Log, index uint64, batches []scanned, plai
 		bytes     int
 	}
 	var want, got []row
-	var offsets []uint64
-	total := 0
 	for _, b := range batches {
-		if b.index <= plain {
-			offsets = append(offsets, b.Offset)
-			total += int(b.size)
-		} else {
-			want = append(want, row{b.Partition, b.Offset, int(b.Length)})
-		}
+		want = append(want, row{b.Partition, b.Offset, int(b.Length)})
 	}
 	slices.SortFunc(want, func(a, b row) int {
 		if a.partition != b.partition {
@@ -140,20 +127,12 @@ func (m *partitionModel) checkRows(l *Log, index uint64, batches []scanned, plai
 		return int(a.offset) - int(b.offset)
 	})
 	require.NoError(m.t, l.VisitRows(index, func(partition uint32, offset uint64, bytes int) {
-		if total == 0 {
-			got = append(got, row{partition, offset, bytes})
-			return
-		}
-		require.Zero(m.t, partition)
-		require.Contains(m.t, offsets, offset)
-		total -= bytes
-		require.GreaterOrEqual(m.t, total, 0)
+		got = append(got, row{partition, offset, bytes})
 	}))
 	require.Equal(m.t, want, got)
 }
 
-// TestScan compares the methods that read batches by segment with a model, in logs that begin with entries of KindData
-// or not, and that retention has shortened or not.
+// TestScan compares the methods that read batches by segment with a model, in logs that retention has shortened or not.
 func TestScan(t *testing.T) {
 	for seed := range uint64(8) {
 		rng := rand.New(rand.NewPCG(seed, 1))
@@ -161,15 +140,7 @@ func TestScan(t *testing.T) {
 		o := Options{FS: vfs.NewMem(), Executor: ex, SegmentBytes: MinSegmentBytes, IndexInterval: 64 << rng.IntN(6)}
 		l := open(t, "d", o)
 		m := &partitionModel{t: t, rng: rng, ends: map[uint32]uint64{}}
-		m.checkScans(l, 0)
-		if rng.IntN(2) == 0 {
-			for range rng.IntN(100) {
-				appendValue(t, l, strings.Repeat("plain", rng.IntN(200)))
-			}
-			m.ends[0] = l.EndOffset()
-		}
-		plain := l.LastPlace().Index
-		m.checkScans(l, plain)
+		m.checkScans(l)
 		for range 10 {
 			for range rng.IntN(40) {
 				require.NoError(t, m.append(l))
@@ -182,7 +153,7 @@ func TestScan(t *testing.T) {
 			case 3, 4, 5:
 				o.Executor.(*executor.Manual).Step()
 			}
-			m.checkScans(l, plain)
+			m.checkScans(l)
 		}
 		require.NoError(t, l.Close())
 		require.Zero(t, o.FS.(*vfs.Mem).InUse())
@@ -196,11 +167,6 @@ func TestScanCleaned(t *testing.T) {
 		ex := executor.NewManual(time.Unix(1, 0))
 		l := open(t, "d", Options{FS: vfs.NewMem(), Executor: ex, SegmentBytes: MinSegmentBytes, IndexInterval: 64 << rng.IntN(6)})
 		m := &partitionModel{t: t, rng: rng, ends: map[uint32]uint64{}}
-		for range rng.IntN(2) * 200 {
-			appendValue(t, l, strings.Repeat("plain", rng.IntN(200)))
-		}
-		m.ends[0] = l.EndOffset()
-		plain := l.LastPlace().Index
 		for range 20 {
 			for range rng.IntN(60) {
 				require.NoError(t, m.append(l))
@@ -209,16 +175,16 @@ func TestScanCleaned(t *testing.T) {
 			if sealed := l.Sealed(); len(sealed) > 0 {
 				from := rng.IntN(len(sealed))
 				to := from + rng.IntN(len(sealed)-from)
-				m.clean(l, sealed[from].Before.Index, sealed[to].Last.Index, plain)
+				m.clean(l, sealed[from].Before.Index, sealed[to].Last.Index)
 			}
-			m.checkScans(l, plain)
+			m.checkScans(l)
 		}
 		require.NoError(t, l.Close())
 	}
 }
 
-// clean removes random batches, and random records from others. The model does not have the entries up to index plain.
-func (m *partitionModel) clean(l *Log, after, last, plain uint64) {
+// clean removes random batches, and random records from others.
+func (m *partitionModel) clean(l *Log, after, last uint64) {
 	m.t.Helper()
 	n := 0
 	for n < len(m.batches) && m.batches[n].index <= after {
@@ -228,12 +194,6 @@ func (m *partitionModel) clean(l *Log, after, last, plain uint64) {
 	share := m.rng.IntN(4)
 	require.NoError(m.t, l.Clean(after, last, func(index uint64, r batch.Row, body []byte) ([]byte, error) {
 		remove := m.rng.IntN(4) < share
-		if index <= plain {
-			if remove {
-				return nil, nil
-			}
-			return body, nil
-		}
 		b := m.batches[n]
 		n++
 		require.Equal(m.t, b.index, index)
@@ -258,7 +218,7 @@ func (m *partitionModel) clean(l *Log, after, last, plain uint64) {
 // TestScanControl scans a log whose last segment has only control entries.
 func TestScanControl(t *testing.T) {
 	l := open(t, "d", Options{FS: vfs.NewMem()})
-	appendValue(t, l, "one")
+	appendParts(t, l, part{0, 0, []string{"one"}})
 	for i := range uint64(100) {
 		require.NoError(t, l.WriteEntries(NewEntry(i+2, 1, KindControl, make([]byte, 100))))
 	}

@@ -22,7 +22,7 @@ type State struct {
 	// Shared says that other nodes have, or may have, entries of this log. Appends outside of replication would make
 	// the replicas diverge, so [Open] fails with ErrShared, unless Options.ManualCommit is set.
 	Shared bool
-	// Topics says that the log has topics. Then only replication can append records: [Log.Append] and the like fail with
+	// Topics says that the log has topics, as each log does that a server has used. Then only replication can append: [Log.Append] and the like fail with
 	// ErrTopics.
 	Topics bool
 	// Keep is the index of the first entry that replication needs at the next start. Retention removes no entry from here

@@ -270,7 +270,7 @@ func TestTermsWithoutReplication(t *testing.T) {
 			appendValue(t, l, "in the term of the entry before")
 			require.NoError(t, l.Close())
 			o.ManualCommit = false
-			want = []uint64{3, 5, 5, 6, 6, 6, 6, 7, 7, 7, 7}
+			want = []uint64{3, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5}
 		}
 		for range 2 {
 			require.NoError(t, open(t, "d", o).Close(), "must not raise the term")

@@ -22,7 +22,7 @@ func (l *Log) OffsetForTime(ms int64) (offset uint64, err error) {
 }
 
 // OffsetForTimeReserving is like [Log.OffsetForTime], and calls reserve for each batch that it decompresses: see
-// [Log.ReadReserving]. It has one such batch at a time.
+// [Log.ReadPartitionRecord]. It has one such batch at a time.
 func (l *Log) OffsetForTimeReserving(ms int64, reserve func(bytes int) error) (offset uint64, err error) {
 	_, err = l.consistent(func() (_ *segment, err error) {
 		offset, err = l.offsetForTime(ms, unzipper{&l.unzip, reserve})
@@ -151,7 +151,7 @@ func firstInBatch(ms int64, h *layout.EntryHeader, first uint64, body []byte, re
 	if err != nil || b.MaxTimestamp < ms {
 		return 0, false, err
 	}
-	r, err := z.reader(h, first, body)
+	r, err := z.reader(batchIn(h, first), first, body)
 	if err == nil && record > 0 {
 		err = r.Seek(record)
 	}

@@ -2,6 +2,7 @@ package wire
 
 import (
 	"encoding/binary"
+	"io"
 )
 
 const (
@@ -15,7 +16,7 @@ const (
 // FetchRequest asks for records of partitions, each from an offset on. The response is a [FetchResponse] or an [Error].
 type FetchRequest struct {
 	Log LogID
-	// MaxBytes limits the size of the records. The response has at least one entry or batch, if there is one.
+	// MaxBytes limits the size of the records. The response has at least one batch, if there is one.
 	MaxBytes uint32
 	// The server waits until there are MinBytes of records in all partitions together, but at most WaitMillis
 	// milliseconds.
@@ -60,35 +61,39 @@ type FetchedPartition struct {
 	End       uint64 // the end offset of the partition
 	// Error says why the partition could not be read. nil if it was read. Its message is truncated to [MaxPartMessage]
 	// bytes, and its Leader is not transmitted.
-	Error  *Error
-	Format Format
-	// Seed is the seed in the segment's header, for [FormatEntries]. The checksums of the entries' headers start with it.
-	Seed uint32
-	// Data has the records, in Format. The first entry or batch may start before the requested offset. Data is empty if
-	// the partition has no record from that offset up to End: it ends there, or its last records were removed.
+	Error *Error
+	// Data has Kafka record batches, each with its whole header. For [WholeLog], a [BatchPosition] precedes each batch. The first batch may start
+	// before the requested offset. Data is empty if the partition has no record from that offset up to End: it ends there, or its last
+	// records were removed.
 	Data []byte
 }
 
-// Format says how the records of a [FetchedPartition] are encoded.
-type Format uint8
+// BatchPosition says where a batch in a fetch of the [WholeLog] belongs. The batch's own header has its offset in the partition.
+type BatchPosition struct {
+	Partition    uint32
+	GlobalOffset uint64 // of the batch's first record
+}
 
-// The formats of records.
-const (
-	// FormatNone means that there are no records.
-	FormatNone Format = 0
-	// FormatEntries means whole entries of the log, as in a segment file: see storage/FORMAT.md. Their offsets are global
-	// offsets. The server uses it only for [WholeLog].
-	FormatEntries Format = 1
-	// FormatBatches means Kafka record batches of the partition, each with its whole header.
-	FormatBatches Format = 2
-	// FormatCleaned is FormatEntries for a segment from which retention or compaction has removed entries or records.
-	FormatCleaned Format = 3
-)
+// BatchPositionSize is the length of an encoded [BatchPosition] in bytes.
+const BatchPositionSize = 4 + 8
+
+// AppendTo appends the encoded position to dst and returns the longer slice.
+func (p BatchPosition) AppendTo(dst []byte) []byte {
+	return binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint32(dst, p.Partition), p.GlobalOffset)
+}
+
+// ParseBatchPosition returns the position at the beginning of b, and the bytes after it. The error is io.ErrUnexpectedEOF if b is too short.
+func ParseBatchPosition(b []byte) (p BatchPosition, rest []byte, err error) {
+	if len(b) < BatchPositionSize {
+		return p, nil, io.ErrUnexpectedEOF
+	}
+	return BatchPosition{binary.LittleEndian.Uint32(b), binary.LittleEndian.Uint64(b[4:])}, b[BatchPositionSize:], nil
+}
 
 // Sizes of the fixed parts of payloads and of their elements.
 const (
 	fetchPartitionFixed = 4 + 8
-	fetchedFixed        = 4 + 8 + 8 + partErrorFixed + 1 + 4 + lengthSize
+	fetchedFixed        = 4 + 8 + 8 + partErrorFixed + lengthSize
 )
 
 // AppendTo appends the frame to dst and returns the longer slice.
@@ -121,6 +126,4 @@ func (c *codec) fetchedHeader(p *FetchedPartition) {
 	c.uint64(&p.First, "first offset")
 	c.uint64(&p.End, "end offset")
 	c.partError(&p.Error)
-	c.uint8((*uint8)(&p.Format), "format")
-	c.uint32(&p.Seed, "seed")
 }

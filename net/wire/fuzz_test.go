@@ -62,7 +62,7 @@ func FuzzMessages(f *testing.F) {
 			Refusal{Code: Code(code), Leader: "a:1", Message: strings.ToValidUTF8(text, "?")}, TransferRequest{Node: uint16(offset)}, ChainRequest{Offset: offset}, ChainResponse{Index: offset, Chain: ^offset},
 			PartitionAppendRequest{Partition: uint32(code), Key: key, Value: value}, PartitionReadRequest{Partition: uint32(code), Offset: offset},
 			ImportRequest{Batches: []ImportBatch{{Partition: uint32(code), EndOffset: offset / 2, Offset: offset, Checksum: uint32(offset), Body: value}}},
-			FetchResponse{[]FetchedPartition{{Partition: uint32(offset), First: offset, Format: Format(code), Data: value}, {Error: &Error{Code: Code(code)}, Data: []byte{}}}},
+			FetchResponse{[]FetchedPartition{{Partition: uint32(offset), First: offset, Data: value}, {Error: &Error{Code: Code(code)}, Data: []byte{}}}},
 		} {
 			frame := encode(t, m)
 			got, err := parse(Frame{Type: Type(frame[HeaderSize]), Payload: frame[HeaderSize+1:]})

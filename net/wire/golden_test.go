@@ -47,10 +47,10 @@ var golden = map[string]any{
 	"fetch_request":                 FetchRequest{MaxBytes: 1 << 20, MinBytes: 1, WaitMillis: 500, Partitions: []FetchPartition{{Offset: 5}}},
 	"fetch_request_several":         FetchRequest{MaxBytes: 1 << 20, MinBytes: 1, WaitMillis: 500, InOrder: true, Partitions: []FetchPartition{{Partition: 4, Offset: 5}, {Partition: 5}}},
 	"fetch_request_whole_log":       FetchRequest{MaxBytes: 1 << 20, Partitions: []FetchPartition{{Partition: WholeLog, Offset: 5}}},
-	"fetch_response":                FetchResponse{[]FetchedPartition{{First: 2, End: 9, Format: FormatEntries, Seed: 0x5eed, Data: []byte("entries!")}}},
+	"fetch_response":                FetchResponse{[]FetchedPartition{{First: 2, End: 9, Data: []byte("batches!")}}},
 	"fetch_response_none":           FetchResponse{[]FetchedPartition{{First: 2, End: 9, Data: []byte{}}}},
 	"fetch_response_several": FetchResponse{[]FetchedPartition{
-		{Partition: 4, First: 2, End: 9, Format: FormatBatches, Data: []byte("batches!")},
+		{Partition: 4, First: 2, End: 9, Data: []byte("batches!")},
 		{Partition: 5, Error: &Error{Code: CodeUnknownTopic, Message: "deleted"}, Data: []byte{}},
 	}},
 	"offset_for_time_request":   OffsetForTimeRequest{Timestamp: 1_700_000_000_123},

@@ -90,21 +90,6 @@ func tables(c *Catalog) func() storage.Entry {
 	}
 }
 
-func BenchmarkAddData(b *testing.B) {
-	c := New(10, DefaultPolicy)
-	e := storage.NewEntry(1, 1, storage.KindData, batch.Append(nil, []batch.Record{{Value: make([]byte, 100)}}, 1))
-	b.ReportAllocs()
-	offset := uint64(0)
-	for b.Loop() {
-		if err := c.Add(&e, offset); err != nil {
-			b.Fatal(err)
-		}
-		c.Commit(e.Index)
-		e.Index++
-		offset++
-	}
-}
-
 func BenchmarkAddTable(b *testing.B) {
 	c := withTopics(b, 100_000)
 	next := tables(c)

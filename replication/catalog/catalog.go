@@ -56,10 +56,12 @@ var (
 	// ErrMalformed is wrapped by errors about an entry that cannot be decoded, or that contradicts the entries before
 	// it.
 	ErrMalformed = errors.New("malformed entry")
+
+	errNoTable = fmt.Errorf("%w: it has no partition table, so the storage library or an older server has written it", ErrMalformed)
 )
 
 // Catalog is the catalog of a log. Any goroutine may call the methods for readers: Check, Complete, Lookup, List, Usage,
-// PlainEnd, Wait, Counts, HadTopics, Busiest, Settings, HasSetting, Policy, Policies, Defaults, AnyPolicy, Oversized, Limits, OlderThan,
+// Wait, Counts, Busiest, Settings, HasSetting, Policy, Policies, Defaults, AnyPolicy, Oversized, Limits, OlderThan,
 // OldAt, TombstonesAt, Deleted, Shrinking, Level, Namesake, LookupID, TopicID, Term, and each method whose comment says so.
 // Only one goroutine at a time may call the other methods.
 //
@@ -111,7 +113,6 @@ type summary struct {
 	firstPart     uint64 // index of the first part of the unfinished checkpoint; 0 if there is none
 	parts         uint64 // number of its parts
 	nextPartition uint32 // number of the next new partition
-	plainEnd      uint64 // see PlainEnd
 	topics        int
 	partitions    int
 	limits        Limits
@@ -166,21 +167,17 @@ func New(maxPartitions int, defaults Policy) *Catalog {
 
 // Reset makes c the catalog of a log that begins after p, and has no entries yet. If records may have come before p,
 // the catalog is incomplete until a complete checkpoint was applied: see [Catalog.Complete].
-func (c *Catalog) Reset(p storage.Place) { c.reset(p, p.Offset == 0 && p.Index <= 1, 0) }
+func (c *Catalog) Reset(p storage.Place) { c.reset(p, p.Offset == 0 && p.Index <= 1, Usage{}) }
 
-// Adopt is like [Catalog.Reset] for a log without topics: all records before p are in partition 0, at their global
-// offsets. The first one that the log still has is at offset start. So the catalog is complete, but does not know the
-// producers, marks and settings before p.
-func (c *Catalog) Adopt(p storage.Place, start uint64) {
-	c.reset(p, true, start)
-	c.grown = math.MaxInt64 / 2
-}
+// ResetWithDefault makes c the complete catalog of a log that ends at p, and has only the topic "default", with this usage of its partition.
+// No entry says so, so the caller must append a checkpoint before a node uses the log.
+func (c *Catalog) ResetWithDefault(p storage.Place, u Usage) { c.reset(p, true, u) }
 
-func (c *Catalog) reset(p storage.Place, complete bool, start uint64) {
+func (c *Catalog) reset(p storage.Place, complete bool, ofDefault Usage) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.next, c.grown = p.Index+1, 0
-	c.added = summary{complete: complete, keep: c.next, nextPartition: 1, plainEnd: math.MaxUint64, term: p.Term}
+	c.added = summary{complete: complete, keep: c.next, nextPartition: 1, term: p.Term}
 	c.topics = topics{grown: map[uint32][]uint32{}}
 	c.policies, c.marks = newPolicies(c.policies.defaults), nil
 	c.hurried, c.tier = map[uint32]int64{}, tier{objects: map[uint32]Objects{}}
@@ -188,7 +185,7 @@ func (c *Catalog) reset(p storage.Place, complete bool, start uint64) {
 	c.producers, c.transactions = newProducers(), newTransactions()
 	if complete {
 		c.added.topics, c.added.partitions, c.added.level = 1, 1, FirstLevel
-		c.topics.create(0, Usage{Start: min(start, p.Offset), End: p.Offset})
+		c.topics.create(0, ofDefault)
 		c.topics.commit(0)
 		c.topics.insert([]Topic{{Default, []uint32{0}}})
 		c.producers.complete = true
@@ -221,12 +218,12 @@ func (c *Catalog) Add(e *storage.Entry, offset uint64) error {
 	}
 	var err error
 	switch e.Kind {
-	case storage.KindData:
-		err = c.addData(e, offset)
 	case storage.KindBatches:
 		err = c.addBatches(e, offset)
-	default:
+	case storage.KindControl:
 		err = c.addControlEntry(e)
+	default:
+		err = errNoTable
 	}
 	if err != nil {
 		c.Truncate(e.Index)
@@ -273,21 +270,17 @@ func (c *Catalog) addControlEntry(e *storage.Entry) error {
 }
 
 // Skip is called instead of Add if the batches of the next entry are damaged, and there is no other copy of them. It
-// reads only these fields of e: Index, Offset, Span, Kind, and Body, which is the table if Kind is storage.KindBatches.
+// reads only these fields of e: Index, and Body, which is the table.
 // The catalog does not learn the producers of the batches.
 //
 // The error wraps [ErrMalformed] if the entry contradicts the entries before it, or may have batches or the end of a transaction.
 func (c *Catalog) Skip(e *storage.Entry) error {
-	rows := []batch.Row{{Offset: e.Offset, Count: e.Span}}
-	if e.Kind == storage.KindBatches {
-		c.startTables(e.Index, e.Offset)
-		rows = rows[:0]
-		for t := batch.Table(e.Body); len(rows) < t.Len(); {
-			rows = append(rows, t.Row(len(rows)))
-		}
+	table := batch.Table(e.Body)
+	rows := make([]batch.Row, table.Len())
+	for i := range rows {
+		rows[i] = table.Row(i)
 	}
 	if c.mayConcernTransaction(rows) {
-		c.Truncate(e.Index)
 		return fmt.Errorf("%w %d: it is damaged, and may belong to a transaction", ErrMalformed, e.Index)
 	}
 	for i := range rows {
@@ -314,27 +307,11 @@ func (c *Catalog) mayConcernTransaction(rows []batch.Row) bool {
 	return open || markers
 }
 
-func (c *Catalog) addData(e *storage.Entry, offset uint64) error {
-	h, err := batch.ParseHeader(e.Body)
-	if err != nil {
-		return err
-	}
-	if c.added.plainEnd != math.MaxUint64 {
-		return fmt.Errorf("%w: a batch without a table follows a table", ErrMalformed)
-	}
-	r := batch.Row{Offset: offset, Count: uint32(h.LastOffsetDelta) + 1, Length: uint32(len(e.Body))}
-	if h.ProducerID >= 0 {
-		c.producers.add(&r, &h, e.Index)
-	}
-	return c.addBatch(e.Index, c.topics.get(0, added), &r)
-}
-
 func (c *Catalog) addBatches(e *storage.Entry, offset uint64) error {
 	t, err := batch.ParseTable(e.Body)
 	if err != nil {
 		return err
 	}
-	c.startTables(e.Index, offset)
 	c.found = c.found[:0] // first, so that the processor loads them from memory at the same time
 	for i := range t.Len() {
 		c.found = append(c.found, c.topics.get(t.Row(i).Partition, added))
@@ -366,14 +343,6 @@ func (c *Catalog) addHeader(index, offset uint64, r *batch.Row, body []byte) err
 		c.producers.add(r, &h, index)
 	}
 	return c.transactions.add(index, offset, r, &h, body)
-}
-
-// startTables is called for each entry with a table. It notes where the first one is.
-func (c *Catalog) startTables(index, offset uint64) {
-	if c.added.plainEnd == math.MaxUint64 {
-		c.added.plainEnd = offset
-		c.addControl(index)
-	}
 }
 
 // addBatch adds a batch to a partition, which is nil if the catalog does not know it.

@@ -146,8 +146,7 @@ func TestMalformed(t *testing.T) {
 		body []byte
 		text string
 	}{
-		{storage.KindData, one, "a batch without a table follows a table"},
-		{storage.KindData, one[:9], "9 bytes"},
+		{storage.KindData, one, "it has no partition table"},
 		{storage.KindBatches, one, "a table of"},
 		{storage.KindBatches, table(batch.Row{Partition: 1, Offset: 2, Count: 1}, batch.Row{Partition: 2, Offset: 2, Count: 1}), "a batch at offset 2 of partition 2, which ends at 1"},
 		{storage.KindBatches, table(batch.Row{Partition: 1, Offset: 2, Count: 1}, batch.Row{Partition: 3, Offset: 0, Count: 1}), "partition 3 does not exist"},
@@ -187,26 +186,20 @@ func TestMalformed(t *testing.T) {
 	}
 }
 
-// TestOldLog adopts a log without topics, and skips a damaged entry.
-func TestOldLog(t *testing.T) {
+// TestConvertedLog begins after records of the storage library, and skips a damaged entry.
+func TestConvertedLog(t *testing.T) {
 	c := New(20, DefaultPolicy)
-	c.Adopt(storage.Place{Index: 7, Offset: 100}, 40)
+	c.ResetWithDefault(storage.Place{Index: 9, Offset: 108}, Usage{40, 108, 5000})
 	require.True(t, c.Complete())
-	require.EqualValues(t, 8, c.Keep())
-	require.NoError(t, c.Skip(&storage.Entry{Index: 8, Kind: storage.KindData, Offset: 100, Span: 5}))
-	e := storage.NewEntry(9, 1, storage.KindData, batch.Append(nil, make([]batch.Record, 3), 1))
-	require.NoError(t, c.Add(&e, 105))
-	c.Commit(9)
 	u, err := c.Usage(0)
 	require.NoError(t, err)
-	require.Equal(t, Usage{40, 108, uint64(len(e.Body))}, u)
-	require.ErrorIs(t, c.Skip(&storage.Entry{Index: 10, Kind: storage.KindData, Offset: 107, Span: 5}), ErrMalformed)
+	require.Equal(t, Usage{40, 108, 5000}, u)
+	require.ErrorIs(t, c.Skip(&storage.Entry{Index: 10, Body: batch.AppendTable(nil, []batch.Row{{Offset: 107, Count: 5}})}), ErrMalformed)
 	change(t, c, changeOf(Create, "a", 1, nil))
 	table := batch.AppendTable(nil, []batch.Row{{Partition: 0, Offset: 108, Count: 2}, {Partition: 1, Count: 3}})
 	require.NoError(t, c.Skip(&storage.Entry{Index: 11, Kind: storage.KindBatches, Offset: 108, Span: 5, Body: table}))
 	appendTo(t, c, 0, 1)
 	c.Commit(12)
-	require.EqualValues(t, 108, c.PlainEnd())
 	for partition, end := range []uint64{111, 4} {
 		u, err := c.Usage(uint32(partition))
 		require.NoError(t, err)
@@ -259,7 +252,6 @@ func TestReaders(t *testing.T) {
 					_ = topic.Partitions[len(topic.Partitions)-1]
 				}
 				c.Counts()
-				c.PlainEnd()
 				c.Complete()
 				c.Busiest(3, time.Now())
 				c.Policy(uint32(i))

@@ -16,7 +16,6 @@ type part struct {
 	number        uint64 // 0 for the first part
 	last          bool
 	nextPartition uint32
-	plainEnd      uint64
 	ids           idSpace
 	ancestors     ancestors // only in part 0, and only if ids were skipped
 	limits        Limits    // only in part 0, like marks; Time is that of the newest mark
@@ -44,7 +43,7 @@ func (p *part) appendHeader(dst []byte) []byte {
 		flags |= 1
 	}
 	dst = append(dst, controlPart, flags)
-	dst = field.AppendUvarints(dst, p.number, uint64(p.nextPartition), p.plainEnd+1, p.ids.origin, p.ids.skipped) // math.MaxUint64 becomes 0
+	dst = field.AppendUvarints(dst, p.number, uint64(p.nextPartition), p.ids.origin, p.ids.skipped)
 	if p.number == 0 {
 		l := &p.limits
 		dst = field.AppendUvarints(dst, uint64(l.Time-l.Now), l.Clean, l.Tombstones, l.CompactSince, l.Moved, l.Highest, l.MovedSince)
@@ -94,7 +93,7 @@ const maxOffset = math.MaxInt64
 func parsePart(body []byte) (*part, error) {
 	d := field.NewReader(body[1:])
 	flags := d.Byte()
-	p := &part{level: LevelIn(body), last: flags&1 == 1, number: d.UvarintUpTo(math.MaxUint32), nextPartition: uint32(d.UvarintUpTo(math.MaxUint32)), plainEnd: d.UvarintUpTo(maxOffset) - 1}
+	p := &part{level: LevelIn(body), last: flags&1 == 1, number: d.UvarintUpTo(math.MaxUint32), nextPartition: uint32(d.UvarintUpTo(math.MaxUint32))}
 	p.ids = idSpace{origin: d.UvarintUpTo(serials - 1), skipped: d.UvarintUpTo(math.MaxInt64)}
 	if p.number == 0 {
 		l, uncertainty := &p.limits, int64(d.UvarintUpTo(math.MaxInt64))
@@ -195,7 +194,7 @@ func (c *Catalog) Part(first bool, maxBytes int) (body []byte, last bool) {
 // nextPart returns the next part with topics and producers.
 func (c *Catalog) nextPart(maxBytes int) (body []byte, last bool) {
 	at := &c.cursor
-	p := part{level: c.added.level, number: at.parts, nextPartition: c.added.nextPartition, plainEnd: c.added.plainEnd, ids: c.added.ids}
+	p := part{level: c.added.level, number: at.parts, nextPartition: c.added.nextPartition, ids: c.added.ids}
 	later := c.notCommitted()
 	if p.number == 0 {
 		p.limits, p.marks, p.ancestors = c.added.limits, later.marks, c.added.ancestors
@@ -279,8 +278,7 @@ func (c *Catalog) Size() int {
 	return topics + objectBytes*c.tier.count + rangeBytes*ranges + 12*len(c.marks) + 80*len(c.producers.all) + floorBytes*len(c.producers.floors)
 }
 
-// Grown returns how many bytes of entries were added after the newest complete checkpoint. It is very large after
-// [Catalog.Adopt], because the log needs a checkpoint then.
+// Grown returns how many bytes of entries were added after the newest complete checkpoint.
 func (c *Catalog) Grown() int64 { return c.grown }
 
 // addPart adds a part of a checkpoint.
@@ -302,12 +300,12 @@ func (c *Catalog) addPart(e *storage.Entry) error {
 	s.parts++
 	s.ids, s.level = p.ids, max(s.level, p.level) // Refound changes them
 	if !s.complete {
-		s.nextPartition, s.plainEnd = p.nextPartition, min(s.plainEnd, p.plainEnd)
+		s.nextPartition = p.nextPartition
 		if s.firstPart != 0 {
 			op.producers, op.floors = p.producers, p.floors
 		}
-	} else if p.nextPartition != s.nextPartition || p.plainEnd != s.plainEnd {
-		return fmt.Errorf("%w: checkpoint with next partition %d, not %d, and first table at offset %d, not %d", ErrMalformed, p.nextPartition, s.nextPartition, p.plainEnd, s.plainEnd)
+	} else if p.nextPartition != s.nextPartition {
+		return fmt.Errorf("%w: checkpoint with next partition %d, not %d", ErrMalformed, p.nextPartition, s.nextPartition)
 	}
 	if err := c.addTopics(op, p.topics); err != nil {
 		return err

@@ -51,13 +51,13 @@ func goldenTransactions() *transactionState {
 
 func TestGolden(t *testing.T) {
 	changes := reencode(7, goldenChanges)
-	first := part{level: 1, nextPartition: 12, plainEnd: 1000, ids: idSpace{3, 1 << 42}, limits: goldenLimits,
+	first := part{level: 1, nextPartition: 12, ids: idSpace{3, 1 << 42}, limits: goldenLimits,
 		ancestors: ancestors{{0x1122334455667789, 9}},
 		marks:     marks{{20, 1_800_000_000_000, 0, 0}, {180, 1_800_000_005_000, 5000, 100}}, topics: []partTopic{
 			{Default, settings{}, []uint32{0}, []Usage{{400, 1000, 70000}}},
 			{"orders", settingsOf(set(RetentionMillis, "3600000")), []uint32{7, 8, 9, 10}, []Usage{{0, 300, 40000}, {}, {1, 1, 100}, {}}},
 		}}
-	last := part{level: 1, number: 1, last: true, nextPartition: 12, plainEnd: 1000, ids: idSpace{3, 1 << 42}, floors: []floor{{7, 5}}, producers: []producer{
+	last := part{level: 1, number: 1, last: true, nextPartition: 12, ids: idSpace{3, 1 << 42}, floors: []floor{{7, 5}}, producers: []producer{
 		{pair: pair{3, 7}, epoch: 1, n: 2, batches: [MaxBatches]storedBatch{{0, 100, 0, 200}, {100, 200, 100, 201}}},
 	}}
 	aborted := New(1, DefaultPolicy)

@@ -24,14 +24,13 @@ type model struct {
 	limits    Limits
 	marks     []mark
 	next      uint32
-	plainEnd  uint64
 	keep      uint64
 	firstPart uint64
 	producers map[pair]*producer // none is forgotten
 }
 
 func newModel() *model {
-	return &model{topics: map[string][]uint32{Default: {0}}, usage: map[uint32]Usage{0: {}}, settings: map[string]map[Setting]string{}, next: 1, plainEnd: math.MaxUint64,
+	return &model{topics: map[string][]uint32{Default: {0}}, usage: map[uint32]Usage{0: {}}, settings: map[string]map[Setting]string{}, next: 1,
 		keep: 1, producers: map[pair]*producer{}}
 }
 
@@ -230,16 +229,6 @@ func (h *history) newBatch(partition uint32) (body []byte, header batch.Header) 
 	return body, header
 }
 
-func (h *history) appendData() {
-	end, err := h.c.End(0)
-	require.NoError(h, err)
-	require.Equal(h, h.offset, end)
-	body, header := h.newBatch(0)
-	r := batch.Row{Offset: end, Count: uint32(header.Count), Length: uint32(len(body))}
-	index := h.last() + 1
-	h.append(storage.KindData, body, uint64(header.Count), func(m *model) { m.batch(index, &r, &header) })
-}
-
 func (h *history) appendTable() {
 	var rows []batch.Row
 	var headers []batch.Header
@@ -265,9 +254,8 @@ func (h *history) appendTable() {
 	}
 	body, _ := h.c.Part(true, 100)
 	require.Nil(h, body, "batches are reserved")
-	offset, index := h.offset, h.last()+1
+	index := h.last() + 1
 	h.append(storage.KindBatches, append(batch.AppendTable(nil, rows), batches...), records, func(m *model) {
-		m.plainEnd = min(m.plainEnd, offset)
 		for i := range rows {
 			m.batch(index, &rows[i], &headers[i])
 		}
@@ -441,7 +429,6 @@ func (h *history) compare(c *Catalog, committed uint64) {
 	require.False(h, ok)
 	n, partitions := c.Counts()
 	require.Equal(h, []int{len(m.topics), len(m.usage)}, []int{n, partitions})
-	require.Equal(h, m.plainEnd, c.PlainEnd())
 	end := h.model(h.last())
 	for n := range max(m.next, end.next) + 2 {
 		u, err := c.Usage(n)
@@ -553,11 +540,8 @@ func TestHistory(t *testing.T) {
 		h.append(storage.KindControl, h.c.EncodeID(testOrigin), 0, func(*model) {})
 		h.committed = 2
 		h.c.Commit(2)
-		plain := rng.IntN(20)
 		for range 100 {
 			switch k := rng.IntN(24); {
-			case k < 6 && h.last() < uint64(plain) && h.model(h.last()).plainEnd == math.MaxUint64:
-				h.appendData()
 			case k < 7:
 				h.appendTable()
 			case k < 10:

@@ -61,20 +61,9 @@ func (c *Catalog) TopicsVersion() uint64 {
 // Term returns the term of the last committed entry.
 func (c *Catalog) Term() uint64 { return c.committed().term }
 
-// HadTopics reports whether any partition except the first one was ever created.
-func (c *Catalog) HadTopics() bool { return c.committed().nextPartition > 1 }
-
 // Usage returns the usage of a partition. The error wraps [ErrUnknown] if the partition does not exist, or
 // [ErrIncomplete] if it may exist, but the catalog is incomplete.
 func (c *Catalog) Usage(partition uint32) (Usage, error) {
 	v, err := c.View(partition)
 	return v.Usage, err
-}
-
-// PlainEnd returns the global offset of the first record in an entry with a table, or math.MaxUint64 if there is none.
-// Up to there, all records belong to partition 0, and their offsets equal the global ones.
-func (c *Catalog) PlainEnd() uint64 {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	return c.applied.plainEnd
 }

@@ -106,9 +106,6 @@ func (s *Salvager) Add(e *storage.Entry) {
 	}
 	switch {
 	case s.hurt && e.Kind != storage.KindControl:
-		if e.Kind == storage.KindBatches {
-			c.startTables(e.Index, e.Offset)
-		}
 		for row, body := range e.Batches() {
 			s.addBatch(e, &row, body)
 		}
@@ -149,10 +146,6 @@ func (s *Salvager) addBatch(e *storage.Entry, r *batch.Row, body []byte) {
 	}
 	u.End, u.Bytes = max(u.End, end), u.Bytes+uint64(r.Length)
 }
-
-// SetPlainEnd sets [Catalog.PlainEnd], after the last call of Add. The Salvager cannot find it, because the first entry with a
-// table may be lost, or in a cleaned segment.
-func (s *Salvager) SetPlainEnd(offset uint64) { s.c.added.plainEnd = offset }
 
 // Finish makes the catalog complete. next is the index of the next entry. ends are the ends of the last batches of all
 // partitions that still have any. Partitions whose topics are unknown get topics with names such as "recovered-17", which

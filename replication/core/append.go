@@ -60,7 +60,7 @@ type Append struct {
 	Data []byte
 	// Batches are appended all or none, unless Independent is set: then each batch is appended, refused or found to be a
 	// duplicate by itself. A refused one has Err, which counts only if the append succeeds. Each batch must be of another
-	// partition, but independent ones need only not exclude each other: see [Batch.Excludes].
+	// partition, but independent ones may share a partition, except as [Batch.SharesSequence] says.
 	Batches     []Batch
 	Independent bool
 	// Imported batches are for topics that are being imported, and only for these: see ../IMPORT.md. They must be conditional, and
@@ -125,12 +125,10 @@ type Batch struct {
 	previous *Batch           // the batch before it in its append that has the same partition, or nil
 }
 
-// Excludes reports whether two independent batches cannot be in one append. Both must have passed [Append.Check].
-//
-// The catalog checks a producer's sequence against earlier entries only. And two batches of partition 0 would need a table,
-// which a log must not get while the storage library alone could have written it.
-func (b *Batch) Excludes(other *Batch) bool {
-	return b.Partition == other.Partition && (b.Partition == 0 || b.header.ProducerID >= 0 && b.header.ProducerID == other.header.ProducerID)
+// SharesSequence reports whether two batches are from the same producer, for the same partition. They cannot be in one append, because the
+// catalog checks a producer's sequence against earlier entries only. Both must have passed [Append.Check].
+func (b *Batch) SharesSequence(other *Batch) bool {
+	return b.Partition == other.Partition && b.header.ProducerID >= 0 && b.header.ProducerID == other.header.ProducerID
 }
 
 // Count returns the number of offsets that the batch takes up. It is valid when the append is complete.
@@ -242,7 +240,7 @@ func (a *Append) link() error {
 		b := &a.Batches[i]
 		b.previous, last[b.Partition] = last[b.Partition], b
 		for other := b.previous; other != nil && !a.Imported; other = other.previous {
-			if !a.Independent || b.Excludes(other) {
+			if !a.Independent || b.SharesSequence(other) {
 				return fmt.Errorf("two batches for partition %d: %w: each partition can have one", b.Partition, batch.ErrMalformed)
 			}
 		}
@@ -436,12 +434,6 @@ func (c *Core) encodeBatches(a *Append) []byte {
 		if b := &a.Batches[i]; !b.leftOut() {
 			c.rows = append(c.rows, batch.Row{Partition: b.Partition, Count: b.Count(), Offset: b.First, Length: uint32(b.Length), Checksum: b.Checksum})
 		}
-	}
-	if r := &c.rows[0]; len(c.rows) == 1 && r.Partition == 0 && r.Offset == c.tail.last.Offset+c.appends.records() {
-		// All records of the log are in partition 0, so the entry needs no table.
-		data := a.Data[Headroom(len(a.Batches))-EnvelopeBytes:]
-		appendEnveloped(data[:0], storage.KindData, r.Checksum, r.Checksum, nil)
-		return data
 	}
 	data := a.Data[Headroom(len(a.Batches))-Headroom(len(c.rows)):]
 	sum := batch.Checksum(batch.AppendTable(data[EnvelopeBytes:EnvelopeBytes], c.rows))

@@ -51,18 +51,6 @@ func (s *appends) completeAll(leader PeerID, err error) {
 	s.rejectQueued(leader)
 }
 
-// records returns the number of records in the proposed appends.
-func (s *appends) records() (n uint64) {
-	for _, a := range s.proposed {
-		for i := range a.Batches {
-			if b := &a.Batches[i]; !b.leftOut() {
-				n += uint64(b.Count())
-			}
-		}
-	}
-	return n
-}
-
 // mayAffect reports whether a proposed append may have a batch or a marker of the same producer as a.
 func (s *appends) mayAffect(a *Append) bool {
 	return a.hasProducer() && slices.ContainsFunc(s.proposed, func(p *Append) bool {

@@ -27,10 +27,6 @@ func NewBucketState(s catalog.BucketState, term uint64) *Append {
 
 // encodeBucketState returns the data of an entry that replaces the bucket state. It returns nil if the append is refused, or must wait.
 func (c *Core) encodeBucketState(a *Append) []byte {
-	if !c.markTopics() {
-		c.appends.changes = append(c.appends.changes, a)
-		return nil
-	}
 	if !c.addProposed(a) {
 		return nil
 	}

@@ -1,6 +1,7 @@
 package core_test
 
 import (
+	"math/rand/v2"
 	"strings"
 	"testing"
 
@@ -11,7 +12,6 @@ import (
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/executor"
-	"github.com/zue-log/zue/storage/vfs"
 )
 
 // fill appends a record to each partition until the log has this number of segments.
@@ -22,48 +22,16 @@ func (n *testNode) fill(segments int, partitions ...uint32) {
 	}
 }
 
-// The founders of a cluster start with an empty catalog, even if their logs had records before.
-func TestFoundersForgetOldRecords(t *testing.T) {
-	s, _ := newSolo(t)
-	s.quorum = 2
-	for id := range core.NodeID(2) {
-		s.nodes = append(s.nodes, &testNode{cluster: s, id: id + 2, disk: vfs.NewMem()})
-	}
-	s.nodes[0].appendByLibrary("a", "b", "c", "d")
-	s.nodes[1].appendByLibrary("a", "b")
-	for _, n := range s.nodes {
-		n.boot()
-	}
-	s.tick(nil, 20)
-	for offset := range uint64(10) {
-		a := s.leader().do(to(0))
-		require.NoError(t, a.Err)
-		require.Equal(t, offset, a.Batches[0].First)
-	}
-	s.tick(nil, 2)
-	for _, n := range s.nodes {
-		require.EqualValues(t, 10, n.end(0))
-	}
-}
-
-// A single server without topics accepts appends although an old entry is damaged.
-func TestSoloNodeWithDamagedRecords(t *testing.T) {
-	for _, inHeader := range []bool{false, true} {
-		_, n := newSolo(t)
-		n.boot()
-		old := n.do(to(0))
-		n.fill(3, 0) // Open does not check sealed segments
-		end := n.end(0)
-		n.stop()
-		n.corrupt(old.Index, inHeader)
-		for range 2 {
-			n.boot()
-			a := n.do(to(0))
-			require.NoError(t, a.Err)
-			require.Equal(t, end, a.Batches[0].First)
-			end++
-			n.stop()
-		}
+// A node refuses a log of the storage library that was not converted.
+func TestUnconvertedLogIsRefused(t *testing.T) {
+	_, n := newSolo(t)
+	n.appendByLibrary("a", "b")
+	log, err := storage.Open("log", storage.Options{FS: n.disk, ManualCommit: true})
+	require.NoError(t, err)
+	defer log.Close()
+	for _, nodes := range [][]core.Node{{{ID: 1}}, {{ID: 1}, {ID: 2}, {ID: 3}}} {
+		_, err = core.New(core.Config{Self: 1, Nodes: nodes, Preferred: 1, ElectionTicks: 10, ReportTicks: 5, TimeoutTicks: 30, Log: log, Rand: rand.New(rand.NewPCG(1, 1))})
+		require.ErrorContains(t, err, "it has no partition table")
 	}
 }
 
@@ -76,7 +44,6 @@ func TestSoloNodeWithDamagedCatalog(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s, n := newSolo(t)
 			if name == "checkpoint" {
-				n.appendByLibrary("a", "b") // so that the first state says that all records are in partition 0
 				n.checkpoint = 2000
 			}
 			n.boot()
@@ -189,6 +156,7 @@ func TestJoinSingleServer(t *testing.T) {
 				require.NoError(t, log.Close())
 			}
 			n.checkpoint = 1000
+			n.convert()
 			n.boot()
 			require.NoError(t, n.do(to(0)).Err)
 			if topics {
@@ -213,19 +181,6 @@ func TestJoinSingleServer(t *testing.T) {
 			_, err := led.core.Catalog().Usage(9)
 			require.ErrorIs(t, err, catalog.ErrUnknown)
 		}
-	}
-}
-
-// All nodes remember that the log has several partitions.
-func TestStateHasTopics(t *testing.T) {
-	s := startThree(t)
-	a := s.nodes[0].do(core.NewChanges(catalog.Change{Op: catalog.Grow, Name: catalog.Default, Partitions: 2}))
-	require.NoError(t, a.Err)
-	s.tick(nil, 3)
-	for _, n := range s.nodes {
-		n.core.Close()
-		s.settle()
-		require.True(t, n.log.State().Topics)
 	}
 }
 

@@ -80,7 +80,6 @@ type saved struct {
 	purged uint64
 	tick   uint64
 	shared bool
-	topics bool
 }
 
 // Output is what the caller of [Core.Ready] must do.

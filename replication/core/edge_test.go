@@ -110,8 +110,8 @@ func TestPendingResetShowsNoEntries(t *testing.T) {
 	require.NoError(t, err)
 	body := append([]byte(nil), ents[0].Body...)
 	lease.Release()
-	env := append([]byte{1}, 0, 0, 0, 0, 0, 0, 0, 0)
-	sum := batch.Checksum(body)
+	env := append([]byte{byte(ents[0].Kind)}, 0, 0, 0, 0, 0, 0, 0, 0)
+	sum := ents[0].Checksum
 	for i := range 4 {
 		env[1+i] = byte(sum >> (8 * i))
 		env[5+i] = byte(sum >> (8 * i))

@@ -53,7 +53,7 @@ func toStored(e *pb.Entry) (storage.Entry, error) {
 		return control(controlConfV2), nil
 	case len(data) == 0:
 		return control(controlNoop), nil
-	case len(data) < EnvelopeBytes || data[0] == 0 || storage.Kind(data[0]) > storage.KindBatches:
+	case len(data) < EnvelopeBytes || storage.Kind(data[0]) != storage.KindControl && storage.Kind(data[0]) != storage.KindBatches:
 		return storage.Entry{}, fmt.Errorf("entry %d of term %d, of %d bytes: %w", e.GetIndex(), e.GetTerm(), len(data), ErrEntry)
 	}
 	s := unenvelope(data)

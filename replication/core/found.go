@@ -215,7 +215,7 @@ func (c *Core) joinCluster(m *Message) {
 	c.reincarnate()
 }
 
-// foundSolo founds a cluster of one node. The log may already have entries that were appended with the storage library.
+// foundSolo founds a cluster of one node. The log may already have entries, if its state file was lost.
 // The node's id is durable before nameVoter uses it, so that a second attempt after a crash uses the same id.
 func (c *Core) foundSolo() error {
 	if err := c.checkControls(c.log.FirstPlace().Index+1, 0); err != nil {
@@ -247,8 +247,8 @@ func (c *Core) nameVoter() {
 	c.issueWithState(&Write{entries: []storage.Entry{e}, then: c.startOrFail}, e.Index)
 }
 
-// adoptLogTerm raises the term of the only voter to that of the last entry. It can be higher than the saved term,
-// because the storage library starts a new term when it appends to the log of a node.
+// adoptLogTerm raises the term of the only voter to that of the last entry. It can be higher than the saved term
+// if the state file is older than the segments, as in a copy of the directory.
 func (c *Core) adoptLogTerm(term uint64) error {
 	if term <= c.st.term {
 		return nil

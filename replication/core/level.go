@@ -28,11 +28,12 @@ func (c *Core) encodeLevel(a *Append) []byte {
 		c.appends.complete(a, fmt.Errorf("%w to %d: %w", ErrRaiseRefused, a.level, err))
 		return nil
 	}
-	if a.level > c.st.level && !c.changes.marking {
+	if a.level > c.st.level && !c.changes.savingLevel {
 		c.st.level = a.level
-		c.saveTopics()
+		c.changes.savingLevel = true
+		c.saveState(func() { c.changes.savingLevel = false })
 	}
-	if !c.markTopics() {
+	if c.changes.savingLevel {
 		c.appends.changes = append(c.appends.changes, a)
 		return nil
 	}

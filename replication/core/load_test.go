@@ -21,8 +21,8 @@ func loadLog(t *testing.T) *storage.Log {
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, log.Close()) })
 	for i := range uint64(8) {
-		kind := storage.KindData
-		body := batch.Append(nil, []storage.Record{{Value: []byte(strings.Repeat(fmt.Sprint(i), int(i*200+1)))}}, 1)
+		kind := storage.KindBatches
+		body := bodyWith(strings.Repeat(fmt.Sprint(i), int(i*200+1)))
 		if i == 2 {
 			kind, body = storage.KindControl, []byte{controlNoop}
 		}
@@ -30,6 +30,12 @@ func loadLog(t *testing.T) *storage.Log {
 		require.NoError(t, err)
 	}
 	return log
+}
+
+// bodyWith returns the body of an entry with one record.
+func bodyWith(value string) []byte {
+	body := batch.Append(nil, []storage.Record{{Value: []byte(value)}}, 1)
+	return append(batch.AppendTable(nil, []batch.Row{{Count: 1, Length: uint32(len(body)), Checksum: batch.Checksum(body)}}), body...)
 }
 
 // entriesOf returns the entries that raft gets from a log, with placeholders, and the complete entries.
@@ -50,7 +56,7 @@ func entriesOf(t *testing.T, log *storage.Log, lo, hi uint64) (unread, whole []*
 // A loaded message has the same encoding as one whose entries were in memory.
 func TestLoadedMessageEqualsOriginal(t *testing.T) {
 	log := loadLog(t)
-	inMemory := &pb.Entry{Index: new(uint64(9)), Term: new(uint64(2)), Type: pb.EntryNormal.Enum(), Data: appendEnveloped(nil, storage.KindData, 1, 1, []byte("not stored yet"))}
+	inMemory := &pb.Entry{Index: new(uint64(9)), Term: new(uint64(2)), Type: pb.EntryNormal.Enum(), Data: appendEnveloped(nil, storage.KindBatches, 1, 1, []byte("not stored yet"))}
 	for lo := uint64(1); lo <= 8; lo++ {
 		unread, whole := entriesOf(t, log, lo, 9)
 		if lo == 3 {
@@ -91,7 +97,7 @@ func TestLoadOfRemovedEntries(t *testing.T) {
 	app := func(from int) *Message {
 		return &Message{Kind: KindRaft, Raft: &pb.Message{Type: pb.MsgApp.Enum(), Entries: unread[from:]}}
 	}
-	replaced := storage.NewEntry(7, 3, storage.KindData, batch.Append(nil, []storage.Record{{Value: []byte("other")}}, 1))
+	replaced := storage.NewEntry(7, 3, storage.KindBatches, bodyWith("other"))
 	for _, step := range []struct {
 		name string
 		is   error

@@ -9,7 +9,6 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/storage"
 )
@@ -246,12 +245,10 @@ func (c *Core) attachState(w *Write, commit uint64) {
 	c.st.tiered = max(c.st.tiered, c.durablyRecorded())
 	w.cleaned, w.moved, w.tiered = c.retention.Cleaned, c.st.moved, c.st.tiered
 	w.cleaned.Purged, c.saved.purged = c.st.purged, c.st.purged
-	keep := c.keep() // changes c.st
 	st := c.st
 	st.commit, st.applied = commit, min(st.applied, commit)
 	st.confs = boundConfs(st)
-	c.saved.topics = c.saved.topics || c.catalog.HadTopics() || c.st.level > catalog.FirstLevel
-	w.state, w.clean = &storage.State{Data: st.encode(), Shared: c.shared(), Topics: c.saved.topics, Keep: keep}, st.clean
+	w.state, w.clean = &storage.State{Data: st.encode(), Shared: c.shared(), Topics: true, Keep: c.keep()}, st.clean
 	c.saved.commit, c.saved.keep, c.saved.tick, c.saved.shared = commit, w.state.Keep, c.ticks, w.state.Shared
 }
 

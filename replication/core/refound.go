@@ -57,16 +57,6 @@ func ReadFormer(data []byte) (Former, error) {
 	return f, nil
 }
 
-// StartCatalog lets a catalog begin at the place after which the log has all entries. keep is the log's State.Keep, and
-// start the offset of its first record.
-func (f *Former) StartCatalog(c *catalog.Catalog, p storage.Place, keep, start uint64) {
-	if f.state.plain && p.Index < keep {
-		c.Adopt(p, start)
-	} else {
-		c.Reset(p)
-	}
-}
-
 // Outdated reports whether the log may have aborted batches whose ranges its catalog has forgotten.
 func (f *Former) Outdated(c *catalog.Catalog) bool {
 	return f.Peer != 0 && c.Forgotten() > f.state.purged
@@ -114,7 +104,6 @@ func Refound(log *storage.Log, f *Former, topics *catalog.Catalog, rng *rand.Ran
 		level: topics.Level(), purged: topics.Forgotten(), tiered: topics.Recorded(),
 		confs: []confAt{{last.Index, pb.EnsureConfState(&pb.ConfState{Voters: []uint64{uint64(self)}})}},
 	}
-	// From here on, only a catalog remembers the skipped producer ids, so the log must not lose its last checkpoint.
 	if err := log.SetState(storage.State{Data: st.encode(), Topics: true, Keep: last.Index + 1}); err != nil {
 		return Identity{}, fmt.Errorf("found a new cluster: %w", err)
 	}

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"syscall"
 	"testing"
 
@@ -181,8 +182,10 @@ func TestRepairRejectsOtherEntries(t *testing.T) {
 		forgery := *m
 		forgery.Entries = append(forgery.Entries[:0:0], m.Entries...)
 		e := proto.CloneOf(m.Entries[0])
-		e.Data = binary.LittleEndian.AppendUint32([]byte{byte(storage.KindData)}, other.Batches[0].Checksum)
-		e.Data = append(binary.LittleEndian.AppendUint32(e.Data, other.Batches[0].Checksum), other.Data[core.Headroom(1):]...)
+		body := other.Data[core.Headroom(1):]
+		table := batch.AppendTable(nil, []batch.Row{{Count: 1, Length: uint32(len(body)), Checksum: batch.Checksum(body)}})
+		sum := binary.LittleEndian.AppendUint32(nil, batch.Checksum(table))
+		e.Data = slices.Concat([]byte{byte(storage.KindBatches)}, sum, sum, table, body)
 		forgery.Entries[0] = e
 		require.NoError(t, n.core.Step(&forgery))
 		return true

@@ -212,10 +212,6 @@ func (c *Core) reserved(partition uint32) bool {
 
 // encodeStarts returns the data of an entry that moves the starts of partitions. It returns nil if it is refused.
 func (c *Core) encodeStarts(a *Append) []byte {
-	if !c.markTopics() {
-		c.appends.changes = append(c.appends.changes, a)
-		return nil
-	}
 	if !c.addProposed(a) {
 		return nil
 	}
@@ -244,8 +240,7 @@ func (c *Core) encodeStarts(a *Append) []byte {
 var errSettings = fmt.Errorf("%w: the settings of a topic have changed", ErrOverloaded)
 
 // tickRetention lets a leader append a mark, which tells all nodes what time it is and what they may remove. An idle log
-// gets only the marks that a cleaner needs. A log from which nothing can be removed yet gets none, so that the storage library can
-// append to it.
+// gets only the marks that a cleaner needs.
 func (c *Core) tickRetention() {
 	r := &c.retention
 	wanted := c.wantedClean()
@@ -256,13 +251,12 @@ func (c *Core) tickRetention() {
 	if c.ticks-last < uint64(c.cfg.RetentionTicks) && wanted <= r.granted || !c.settled() {
 		return
 	}
-	expires := func(p catalog.Policy) bool { return p.RetentionMillis >= 0 || p.RetentionBytes >= 0 || p.Compact }
 	now, high, ok := c.Clocks()
 	old := c.catalog.Limits()
 	if !ok && c.cleanForRepairs() > old.Clean && c.cfg.Hold() >= c.cleanForRepairs() {
 		now, high, ok = old.Now, catalog.UnknownTime, true // a repair must not wait until the clocks are set
 	}
-	if !ok || !c.saved.topics && wanted == 0 && c.cfg.Hold == nil && !c.catalog.AnyPolicy(expires) || !c.markTopics() {
+	if !ok {
 		return
 	}
 	clean, tombstones := c.limits()

@@ -2,8 +2,10 @@ package core_test
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"strconv"
@@ -29,6 +31,7 @@ func TestScenarios(t *testing.T) {
 	datadriven.Walk(t, "testdata/scenarios", func(t *testing.T, path string) {
 		cryptotest.SetGlobalRandom(t, 1) // raft draws its election timeouts from there
 		s := &cluster{t: t, cut: map[[2]core.NodeID]bool{}, names: map[core.PeerID]string{}, now: time.Unix(1, 0)}
+		s.retentionTicks = math.MaxInt32 // clock entries would only distract
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
 			s.t, s.out = t, strings.Builder{}
 			s.run(d)
@@ -39,6 +42,8 @@ func TestScenarios(t *testing.T) {
 
 // cluster is a cluster whose network delivers messages at once and in order.
 type cluster struct {
+	retentionTicks int // 0: 5
+
 	t         *testing.T
 	out       strings.Builder
 	quorum    int
@@ -339,7 +344,7 @@ func (n *testNode) boot() {
 		Self: n.id, Nodes: nodes, Join: n.joins, Preferred: preferred, Static: n.static, Quorum: n.quorum,
 		MaxLag: 100, ElectionTicks: 10, ReportTicks: 5, TimeoutTicks: 30, RecentBytes: 1 + n.recent, CheckpointBytes: n.checkpoint,
 		Unsynced: n.unsynced, BootID: n.bootID, Hold: n.uploadHold, MayBootstrap: n.mayBootstrap,
-		RetentionTicks: 5, AwayTicks: 50, SegmentBytes: storage.MinSegmentBytes, ReservedTopics: []string{reservedTopic},
+		RetentionTicks: cmp.Or(n.retentionTicks, 5), AwayTicks: 50, SegmentBytes: storage.MinSegmentBytes, ReservedTopics: []string{reservedTopic},
 		Now: func() (time.Duration, time.Duration) {
 			d := time.Duration(n.cluster.now.Unix()) * time.Second
 			return 60*365*24*time.Hour + d + n.wrong, d + 1
@@ -478,7 +483,7 @@ func (n *testNode) entries() {
 		require.NoError(n.t, err)
 		e := entries[0]
 		n.printf(" %d/%d", e.Index, e.Term)
-		if e.Kind == storage.KindData {
+		if e.Kind == storage.KindBatches {
 			r, err := e.Records()
 			require.NoError(n.t, err)
 			var values []string

@@ -11,6 +11,7 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/executor"
 	"github.com/zue-log/zue/storage/vfs"
@@ -37,6 +38,13 @@ func (n *testNode) appendByLibrary(values ...string) {
 	require.NoError(n.t, log.Close())
 }
 
+// convert converts the library's log, as a server does before it starts its node.
+func (n *testNode) convert() {
+	n.t.Helper()
+	o := rebuild.Options{FS: n.disk, Executor: executor.NewManual(n.now), SegmentBytes: storage.MinSegmentBytes}
+	require.NoError(n.t, rebuild.Convert(n.t.Context(), "log", "log/old/library", o))
+}
+
 // stop stops the node cleanly.
 func (n *testNode) stop() {
 	n.t.Helper()
@@ -59,9 +67,10 @@ func (n *testNode) values() (values []string) {
 }
 
 // A solo node accepts appends at once, also to a log that the library wrote. Other nodes can join later.
-func TestLibraryAndServerShareLog(t *testing.T) {
+func TestServerContinuesLibraryLog(t *testing.T) {
 	s, n := newSolo(t)
 	n.appendByLibrary("a", "b")
+	n.convert()
 	n.boot()
 	a := values("c")
 	n.core.Append(a) // before the node leads, and without a tick
@@ -70,13 +79,11 @@ func TestLibraryAndServerShareLog(t *testing.T) {
 	require.EqualValues(t, 2, a.Batches[0].First)
 	n.stop()
 
-	n.appendByLibrary("d")
 	n.boot()
-	b := values("e")
+	b := values("d", "e")
 	n.core.Append(b)
 	s.settle()
 	require.NoError(t, b.Err)
-	require.Greater(t, b.Term, a.Term+1, "the library has started a term, too")
 	require.Equal(t, []string{"a", "b", "c", "d", "e"}, n.values())
 
 	n.grow(2, 3)

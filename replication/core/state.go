@@ -42,8 +42,6 @@ type state struct {
 	vote     uint64
 	// commit and applied may be out of date.
 	commit, applied uint64
-	// plain reports that all records before State.Keep are in partition 0.
-	plain bool
 	// target is set while the node copies entries: see copy.go.
 	target target
 	// compacted and since are those of Cleaned. They may be too small.
@@ -124,9 +122,8 @@ func (s *state) encode() []byte {
 	}
 	b = appendIndexedList(b, &s.list)
 	b = field.AppendUvarints(b, s.compacted, s.since, s.moved, s.met, s.purged, s.tiered)
-	b = appendBool(b, s.plain)
-	b = appendBool(b, s.clean)
-	return appendLong(b, []byte(s.boot))
+	b = appendLong(b, []byte(s.boot))
+	return appendBool(b, s.clean)
 }
 
 // decodeState decodes a log's state, which is empty if the log is new. Errors wrap ErrState or catalog.ErrNewerFormat. A
@@ -168,9 +165,9 @@ func decodeAnyState(b []byte) (s state, err error) {
 	}
 	s.list = readIndexedList(&d)
 	s.compacted, s.since, s.moved, s.met, s.purged = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint()
-	s.tiered, s.plain = d.Uvarint(), d.Bool()
-	s.clean = d.Bool()
+	s.tiered = d.Uvarint()
 	s.boot = string(d.Bytes(d.UvarintUpTo(maxBoot)))
+	s.clean = d.Bool()
 	if s.phase == phaseBlank || s.phase > lastPhase || s.self == 0 || s.cluster == 0 {
 		d.Fail("invalid phase, node or cluster")
 	}

@@ -24,7 +24,7 @@ func someState() state {
 	return state{
 		level: 1, phase: phaseActive, cluster: 0x1122334455667788, self: newPeerID(3, 0xa1b2c3d4e5f6),
 		founders: []PeerID{newPeerID(1, 1), newPeerID(2, 2)},
-		term:     7, vote: uint64(newPeerID(1, 1)), commit: 300, applied: 299, boot: "boot", clean: true, plain: true,
+		term:     7, vote: uint64(newPeerID(1, 1)), commit: 300, applied: 299, boot: "boot", clean: true,
 		compacted: 290, since: 180, moved: 295, met: 270, purged: 260, tiered: 250,
 		list:   nodeList{250, []Node{{1, "a.example:9001"}, {3, "b.example:9001"}, {4, ""}}, []NodeID{4}},
 		target: target{storage.Place{Index: 400, Term: 6, Offset: 900, Chain: 0x1234}, 180, 170},
@@ -133,12 +133,12 @@ func forge(b []byte, sum uint32) []byte {
 func TestEntriesKeepTheirBytes(t *testing.T) {
 	zero := forge([]byte{0x10}, 0)
 	require.Zero(t, batch.Checksum(zero))
-	body := batch.Append(nil, []batch.Record{{Value: []byte("v")}}, 1)
-	sum := batch.Checksum(body)
+	body := bodyWith("v")
+	sum := batch.Checksum(body[:batch.TableBytes(1)])
 	for _, e := range []*pb.Entry{
 		{Type: pb.EntryNormal.Enum()},
 		{Type: pb.EntryNormal.Enum(), Data: appendEnveloped(nil, storage.KindControl, 0, 0, zero)},
-		{Type: pb.EntryNormal.Enum(), Data: appendEnveloped(nil, storage.KindData, sum, sum, body)},
+		{Type: pb.EntryNormal.Enum(), Data: appendEnveloped(nil, storage.KindBatches, sum, sum, body)},
 		{Type: pb.EntryConfChange.Enum(), Data: []byte{1, 2}},
 		{Type: pb.EntryConfChangeV2.Enum()},
 	} {
@@ -146,7 +146,7 @@ func TestEntriesKeepTheirBytes(t *testing.T) {
 		require.NoError(t, verify(e))
 		s, err := toStored(e)
 		require.NoError(t, err)
-		require.Equal(t, batch.Checksum(s.Body), s.Checksum)
+		require.NoError(t, storage.CheckBody(s.Kind, s.Body, s.Checksum))
 		back, err := fromStored(&s)
 		require.NoError(t, err)
 		if len(e.Data) == 0 {
@@ -157,7 +157,7 @@ func TestEntriesKeepTheirBytes(t *testing.T) {
 		}
 		require.True(t, proto.Equal(e, back), "%v, %v", e, back)
 	}
-	bad := appendEnveloped(nil, storage.KindData, sum, sum, body)
+	bad := appendEnveloped(nil, storage.KindBatches, sum, sum, body)
 	bad[len(bad)-1] ^= 1
 	require.ErrorIs(t, verify(&pb.Entry{Data: bad}), ErrEntry)
 	require.ErrorIs(t, verify(&pb.Entry{Data: bad[:5]}), ErrEntry)
@@ -167,7 +167,7 @@ func TestEntriesKeepTheirBytes(t *testing.T) {
 }
 
 func FuzzEntry(f *testing.F) {
-	f.Add(appendEnveloped(nil, storage.KindData, 1, 2, []byte("body")), uint8(0))
+	f.Add(appendEnveloped(nil, storage.KindBatches, 1, 2, []byte("body")), uint8(0))
 	f.Fuzz(func(t *testing.T, data []byte, kind uint8) {
 		e := &pb.Entry{Index: new(uint64(1)), Term: new(uint64(1)), Type: pb.EntryType(kind % 3).Enum(), Data: data}
 		s, err := toStored(e)

@@ -34,14 +34,7 @@ type placed struct {
 // put appends an entry to the tail and to write w.
 func (t *tail) put(w *Write, s storage.Entry) (placed, error) {
 	p := placed{index: s.Index, term: s.Term, offset: t.last.Offset, end: t.last.Offset, write: w}
-	switch s.Kind {
-	case storage.KindData:
-		h, err := batch.ParseHeader(s.Body)
-		if err != nil {
-			return p, fmt.Errorf("entry %d: %w", s.Index, err)
-		}
-		p.end += uint64(h.LastOffsetDelta) + 1
-	case storage.KindBatches:
+	if s.Kind == storage.KindBatches {
 		table, err := batch.ParseTable(s.Body)
 		if err != nil {
 			return p, fmt.Errorf("entry %d: %w", s.Index, err)

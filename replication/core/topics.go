@@ -22,8 +22,6 @@ const (
 	maxPartBytes = 64 << 10
 	// checkpointFactor is the minimum number of bytes appended between two checkpoints, as a multiple of their size.
 	checkpointFactor = 16
-	// maxLoadBytes is how much of the log a server reads at most to learn about producers.
-	maxLoadBytes = 1 << 30
 	// loadBytes is how much of the log is read at a time to load the catalog, and loadsPerTick is how often per tick.
 	loadBytes    = 4 << 20
 	loadsPerTick = 8
@@ -32,9 +30,9 @@ const (
 // changes is the state of changes of topics. One is in flight at a time, because the catalog checks changes against the
 // applied ones only.
 type changes struct {
-	marking  bool // the state is being saved before a change: see saveTopics
-	inFlight bool
-	index    uint64 // of the entry in flight; 0: not known yet
+	savingLevel bool // the state is being saved before an entry raises the format level
+	inFlight    bool
+	index       uint64 // of the entry in flight; 0: not known yet
 }
 
 // checkpoint is the state of the checkpoints of the catalog.
@@ -49,22 +47,13 @@ type checkpoint struct {
 // Catalog returns the node's catalog. Its methods for readers may be called concurrently with the core.
 func (c *Core) Catalog() *catalog.Catalog { return c.catalog }
 
-// startCatalog loads the catalog from the log when the core is created. It starts at State.Keep, with a checkpoint, the
-// beginning of the log, or a place before which all records are in partition 0.
+// startCatalog loads the catalog from the log when the core is created. It starts at State.Keep, with a checkpoint or the
+// beginning of the log.
 func (c *Core) startCatalog() error {
 	first, last, state := c.log.FirstPlace(), c.log.LastPlace(), c.log.State()
 	c.saved.shared = state.Shared
 	if t := c.st.target; t.Index > 0 {
 		c.resetCatalog(t.Place)
-		return nil
-	}
-	alone := c.st.alone()
-	c.saved.topics = state.Topics
-	if c.st.phase < phaseActive && c.single() { // the state file may be lost
-		alone, c.saved.topics = true, !c.plainLog(first.Index+1, last.Index)
-	}
-	if alone && !c.saved.topics && last != first && (state.Keep <= first.Index || state.Keep <= c.log.StartBefore(maxLoadBytes).Index) {
-		c.adoptLog() // the storage library has appended very many entries, or has removed the beginning of the log
 		return nil
 	}
 	from := first
@@ -73,39 +62,14 @@ func (c *Core) startCatalog() error {
 			from = p
 		}
 	}
-	if c.st.plain && from.Index < state.Keep {
-		c.catalog.Adopt(from, c.log.FirstOffset())
-	} else {
-		c.resetCatalog(from)
-	}
+	c.resetCatalog(from)
 	return c.loadCatalog(math.MaxInt)
-}
-
-// adoptLog lets the catalog begin at the end of a log without topics. It knows no producers then.
-func (c *Core) adoptLog() {
-	c.catalog.Adopt(c.log.LastPlace(), c.log.FirstOffset())
-	c.checkpoint, c.st.plain = checkpoint{}, true
-}
-
-// plainLog reports whether the entries from index first to last are all from the storage library, which knows no
-// topics.
-func (c *Core) plainLog(first, last uint64) bool {
-	for first <= last {
-		headers, err := c.log.ReadHeaders(nil, first, last, loadBytes)
-		if err != nil || slices.ContainsFunc(headers, func(h storage.Header) bool {
-			return h.Kind == storage.KindBatches || h.Kind == storage.KindControl && catalog.IsControl(h.Body)
-		}) {
-			return false
-		}
-		first = headers[len(headers)-1].Index + 1
-	}
-	return true
 }
 
 // resetCatalog empties the catalog. The log begins after p, or the catalog is to be loaded from there.
 func (c *Core) resetCatalog(p storage.Place) {
 	c.catalog.Reset(p)
-	c.checkpoint, c.st.plain = checkpoint{}, false
+	c.checkpoint = checkpoint{}
 }
 
 // loadCatalog adds the entries that the catalog lacks, after a start or a repair. It reads up to loadBytes at a time,
@@ -167,17 +131,13 @@ func (c *Core) onlyMember() bool { return slices.Equal(members(c.st.latest()), [
 func (c *Core) skipDamage() {
 	next := c.catalog.Next()
 	headers, err := c.log.ReadHeaders(nil, next, next, 0) // it also fails if a control entry, perhaps with topics, is damaged
-	if err == nil && headers[0].Kind == storage.KindBatches && headers[0].Body == nil {
+	if err == nil && (headers[0].Kind != storage.KindBatches || headers[0].Body == nil) {
 		err = fmt.Errorf("%w: the table of entry %d is damaged", storage.ErrCorrupt, next)
 	}
 	if err == nil {
 		err = c.catalog.Skip(&headers[0].Entry)
 	}
-	switch {
-	case err == nil:
-	case !c.saved.topics:
-		c.adoptLog()
-	default:
+	if err != nil {
 		c.lostEnds = fmt.Errorf("%w: this server only serves reads; stop it, and run \"zue-server salvage <data_dir>\": %w", ErrOverloaded, err)
 	}
 }
@@ -198,7 +158,7 @@ func (c *Core) settled() bool {
 // encodeChanges returns the data of an entry that changes topics. It returns nil if no change is possible, or if the
 // append must wait.
 func (c *Core) encodeChanges(a *Append) []byte {
-	if c.changes.inFlight || !c.markTopics() {
+	if c.changes.inFlight {
 		c.appends.changes = append(c.appends.changes, a)
 		return nil
 	}
@@ -218,27 +178,12 @@ func (c *Core) encodeChanges(a *Append) []byte {
 	return control(body)
 }
 
-// markTopics reports whether State.Topics is durably set, and sets it if necessary. From then on, the log must not lose its
-// last checkpoint. That must be so before the first entry that only a catalog can remember.
-func (c *Core) markTopics() bool {
-	if !c.saved.topics {
-		c.saveTopics()
-	}
-	return !c.changes.marking
-}
-
-// saveTopics saves the state with State.Topics. Changes wait until it is durable.
-func (c *Core) saveTopics() {
-	c.saved.topics, c.changes.marking = true, true
-	c.saveState(func() { c.changes.marking = false })
-}
-
 // continueChanges proposes the next change of topics when the one before it is visible.
 func (c *Core) continueChanges() {
 	if c.changes.index > 0 && c.changes.index <= c.visible {
 		c.changes.inFlight, c.changes.index = false, 0
 	}
-	for !c.changes.inFlight && !c.changes.marking && len(c.appends.changes) > 0 {
+	for !c.changes.inFlight && !c.changes.savingLevel && len(c.appends.changes) > 0 {
 		a := c.appends.changes[0]
 		c.appends.changes = slices.Delete(c.appends.changes, 0, 1)
 		c.propose(a)
@@ -303,7 +248,6 @@ func (c *Core) keep() uint64 {
 		s.next, s.end = c.catalog.Keep(), c.visible
 	}
 	if s.keep == 0 || c.closing || s.end <= c.log.DurableIndex() { // a clean stop syncs the log before it saves the state
-		c.st.plain = c.st.plain && (s.keep == 0 || s.keep == s.next) // a checkpoint may have topics
 		s.keep = s.next
 	}
 	return s.keep

@@ -91,7 +91,6 @@ func TestPartitionsHaveOwnOffsets(t *testing.T) {
 	s.tick(nil, 2)
 	for _, n := range s.nodes {
 		require.Equal(t, []uint64{2, 1, 2}, []uint64{n.end(0), n.end(1), n.end(2)})
-		require.EqualValues(t, 1, n.core.Catalog().PlainEnd())
 	}
 }
 
@@ -126,7 +125,6 @@ func TestUnknownPartitionsLeaveNoTrace(t *testing.T) {
 		require.NoError(t, led.do(to(0)).Err)
 	}
 	require.EqualValues(t, 160, led.end(0))
-	require.EqualValues(t, uint64(math.MaxUint64), led.core.Catalog().PlainEnd())
 }
 
 // A topic can be deleted directly after an append to it.
@@ -233,30 +231,20 @@ func TestCheckpointsReplaceTheBeginning(t *testing.T) {
 	require.NoError(t, led.do(to(0, 1, 2, 3)).Err)
 }
 
-// The storage library may append to the log of a single server until the server has topics.
-func TestLibraryAndTopics(t *testing.T) {
-	_, n := newSolo(t)
-	n.appendByLibrary("a", "b")
+// The storage library cannot append to a log that a server has used, even if it has no records.
+func TestLibraryCannotAppend(t *testing.T) {
+	s, n := newSolo(t)
 	n.boot()
-	require.EqualValues(t, 2, n.do(to(0)).Batches[0].First)
-	n.stop()
-	n.appendByLibrary("c")
-	n.boot()
-	n.create("topic")
-	require.NoError(t, n.do(to(0, 1)).Err)
-	require.EqualValues(t, 5, n.end(0))
+	s.settle()
 	n.stop()
 
 	log, err := storage.Open("log", storage.Options{FS: n.disk, Executor: executor.NewManual(n.now), SegmentBytes: storage.MinSegmentBytes})
 	require.NoError(t, err)
 	_, err = log.Append(storage.Record{})
 	require.ErrorIs(t, err, storage.ErrTopics)
+	_, err = log.AppendControl(nil).Wait()
+	require.ErrorIs(t, err, storage.ErrTopics)
 	require.NoError(t, log.Close())
-
-	n.boot()
-	a := n.do(to(0, 1))
-	require.NoError(t, a.Err)
-	require.Equal(t, []uint64{5, 1}, []uint64{a.Batches[0].First, a.Batches[1].First})
 }
 
 // A single server continues with a damaged batch, because the entry's table says where the partitions end. If the header

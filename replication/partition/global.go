@@ -1,7 +1,6 @@
 package partition
 
 import (
-	"math"
 	"sort"
 
 	"github.com/zue-log/zue/replication/catalog"
@@ -45,12 +44,6 @@ func (r Reader) tieredGlobalOffset(o *catalog.Object, offset uint64) (global uin
 
 func (r Reader) localGlobalOffset(partition uint32, offset uint64) (global uint64, stored bool, err error) {
 	end := r.Log.EndOffset() // before the search, so that it is not after a batch that the search has missed
-	if plain := r.plainEnd(partition, math.MaxUint64); offset < plain {
-		b, found, err := r.firstBatch(partition, offset, plain)
-		if found || err != nil {
-			return max(offset, b.Offset), b.Offset <= offset, err
-		}
-	}
 	first, global, found, err := r.Log.Locate(partition, offset)
 	if !found || global >= end {
 		return end, false, err

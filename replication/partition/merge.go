@@ -1,7 +1,6 @@
 package partition
 
 import (
-	"math"
 	"slices"
 	"time"
 
@@ -91,19 +90,6 @@ func (r Reader) copyNext(partition uint32, offset, end uint64) (run Run, err err
 }
 
 func (r Reader) localMerged(ranges []storage.PartitionRange, limit storage.Limit) (runs []Run, lease storage.Lease, err error) {
-	for i, p := range ranges {
-		plain := r.plainEnd(p.Partition, math.MaxUint64)
-		if p.Offset >= plain {
-			continue
-		}
-		// Entries without a table come first in the log, so the other ranges must wait for them.
-		run := Run{Range: i}
-		run.Batches, run.Next, lease, err = r.Visible(nil, p.Partition, p.Offset, min(plain, p.End), limit)
-		if ranges[i].Failed = err != nil; run.Next == p.Offset {
-			return nil, lease, err
-		}
-		return []Run{run}, lease, err
-	}
 	outcomes := r.Catalog.LogView().Outcomes
 	merged, lease, err := r.Log.ReadMerged(ranges, limit)
 	if err != nil {

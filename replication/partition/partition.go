@@ -1,8 +1,6 @@
 // Package partition reads the committed records of partitions.
 //
-// The log has two layouts. Until a second partition gets records, and in a log that the storage library has written, each
-// entry is one batch of partition 0, and offsets equal global offsets. Later entries have a table of batches. Only this
-// package reads both, and the tiered records in the bucket, so its callers treat all partitions alike.
+// It reads both the log and the tiered records in the bucket, so its callers need not know where a record is.
 package partition
 
 import (
@@ -64,7 +62,7 @@ func (r Reader) Batches(dst []storage.PartitionBatch, partition uint32, offset, 
 		if len(objects) > 0 || err != nil {
 			return dst, storage.Lease{}, err
 		}
-		batches, lease, err := r.localBatches(dst, partition, offset, end, limit)
+		batches, lease, err := r.Log.ReadPartition(dst, partition, offset, end, limit)
 		if r.isLocal(partition, offset) {
 			return batches, lease, err
 		}
@@ -72,67 +70,50 @@ func (r Reader) Batches(dst []storage.PartitionBatch, partition uint32, offset, 
 	}
 }
 
-func (r Reader) localBatches(dst []storage.PartitionBatch, partition uint32, offset, end uint64,
-	limit storage.Limit) ([]storage.PartitionBatch, storage.Lease, error) {
-	if plain := r.plainEnd(partition, end); offset < plain {
-		batches, lease, err := r.Log.ReadData(dst, offset, plain, limit)
-		if err != nil || len(batches) > len(dst) || plain == end {
-			return batches, lease, err
-		}
-	}
-	return r.Log.ReadPartition(dst, partition, offset, end, limit)
-}
-
-// plainEnd returns the offset, at most end, before which a partition's records are in entries without a table.
-func (r Reader) plainEnd(partition uint32, end uint64) uint64 {
-	if partition != 0 {
-		return 0
-	}
-	return min(end, r.Catalog.PlainEnd())
-}
-
 // Record returns one record, without its headers, which could take much memory. The record is valid until the lease is
 // released. The error is a [*storage.OffsetError] if readers may not read this offset, or wraps [storage.ErrNoRecord] if
 // the record was removed, or the isolation hides it. The stable end counts only for records of transactions.
-func (r Reader) Record(partition uint32, offset uint64, reserve Reserve) (rec storage.Record, lease storage.Lease, err error) {
-	end, err := r.Check(partition, offset)
+func (r Reader) Record(partition uint32, offset uint64, reserve Reserve) (storage.Record, storage.Lease, error) {
+	view, err := r.Catalog.View(partition)
+	if err = cmp.Or(err, checkRange(view.Usage, offset)); err != nil {
+		return storage.Record{}, storage.Lease{}, err
+	}
+	rec, b, lease, err := r.findRecord(partition, offset, view.End, reserve)
+	if err == nil {
+		err = r.checkVisible(&view, partition, offset, &b)
+	}
+	if errors.Is(err, storage.ErrNoRecord) {
+		_, err = r.Check(partition, offset) // the log start offset may have moved in the meantime
+		err = cmp.Or(err, fmt.Errorf("offset %d: %w, or its transaction was aborted", offset, storage.ErrNoRecord))
+	}
 	if err != nil {
-		return rec, lease, err
-	}
-	plain := offset < r.plainEnd(partition, end)
-	if plain {
-		rec, lease, err = r.Log.ReadReserving(offset, reserve) // the log has an index of these records
-	}
-	if !plain || err != nil && !r.isLocal(partition, offset) {
-		rec, lease, err = r.recordInBatch(partition, offset, end, reserve)
-	}
-	if errors.Is(err, errUndecided) {
-		return rec, lease, err
-	}
-	if errors.Is(err, storage.ErrOutOfRange) || errors.Is(err, storage.ErrNoRecord) {
-		if _, err := r.Check(partition, offset); err != nil { // the start has moved in the meantime
-			return rec, lease, err
-		}
-		return rec, lease, fmt.Errorf("offset %d: %w, or its transaction was aborted", offset, storage.ErrNoRecord)
+		lease.Release()
+		return storage.Record{}, storage.Lease{}, err
 	}
 	rec.Headers = nil
-	return rec, lease, err
+	return rec, lease, nil
 }
 
 // Check returns the end of a partition, and a [*storage.OffsetError] unless readers may read the record at offset.
 func (r Reader) Check(partition uint32, offset uint64) (end uint64, err error) {
 	u, err := r.Catalog.Usage(partition)
-	if err == nil && (offset < u.Start || offset >= u.End) {
-		err = &storage.OffsetError{Offset: offset, First: u.Start, End: u.End}
-	}
-	return u.End, err
+	return u.End, cmp.Or(err, checkRange(u, offset))
 }
 
-// recordInBatch returns a record from an entry with a table, or from the bucket.
-func (r Reader) recordInBatch(partition uint32, offset, end uint64, reserve Reserve) (storage.Record, storage.Lease, error) {
-	view, err := r.Catalog.View(partition)
-	if err != nil {
-		return storage.Record{}, storage.Lease{}, err
+func checkRange(u catalog.Usage, offset uint64) error {
+	if offset < u.Start || offset >= u.End {
+		return &storage.OffsetError{Offset: offset, First: u.Start, End: u.End}
+	}
+	return nil
+}
+
+// findRecord is like [storage.Log.ReadPartitionRecord], but also finds records in the bucket. The caller must release the lease even after an error.
+func (r Reader) findRecord(partition uint32, offset, end uint64, reserve Reserve) (rec storage.Record, b storage.PartitionBatch, lease storage.Lease, err error) {
+	if r.isLocal(partition, offset) {
+		rec, b, lease, err = r.Log.ReadPartitionRecord(partition, offset, reserve)
+		if err == nil || r.isLocal(partition, offset) { // otherwise it was tiered in the meantime
+			return rec, b, lease, err
+		}
 	}
 	batches, lease, err := r.Batches(nil, partition, offset, end, storage.Limit{})
 	if len(batches) > 0 && lease == (storage.Lease{}) && len(batches[0].Body) > unreservedBytes &&
@@ -145,44 +126,17 @@ func (r Reader) recordInBatch(partition uint32, offset, end uint64, reserve Rese
 		}
 		reserve = Unreserved
 	}
+	if err != nil || len(batches) == 0 {
+		return rec, b, lease, cmp.Or(err, storage.ErrNoRecord)
+	}
+	records, err := open(&batches[0], reserve)
 	if err != nil {
-		return storage.Record{}, lease, err
+		return rec, b, lease, err
 	}
-	rec, err := storage.Record{}, storage.ErrNoRecord
-	if len(batches) > 0 && batches[0].Offset <= offset {
-		err = r.checkVisible(&view, partition, offset, &batches[0])
+	if found, err := records.Find(offset, &rec); !found {
+		return rec, b, lease, cmp.Or(err, storage.ErrNoRecord)
 	}
-	if err == nil {
-		rec, err = recordIn(&batches[0], offset, reserve)
-	}
-	if err != nil {
-		lease.Release()
-		return rec, storage.Lease{}, err
-	}
-	return rec, lease, nil
-}
-
-func recordIn(b *storage.PartitionBatch, offset uint64, reserve Reserve) (rec storage.Record, err error) {
-	records, err := open(b, reserve)
-	if err != nil {
-		return rec, err
-	}
-	for {
-		at := records.Position()
-		next, ok, err := records.Skip()
-		switch {
-		case err != nil:
-			return rec, err
-		case !ok || next > offset:
-			return rec, storage.ErrNoRecord
-		case next == offset:
-			if err := records.Seek(at); err != nil {
-				return rec, err
-			}
-			_, err = records.Next(&rec)
-			return rec, err
-		}
-	}
+	return rec, batches[0], lease, nil
 }
 
 func open(b *storage.PartitionBatch, reserve Reserve) (batch.Reader, error) {
@@ -359,13 +313,6 @@ func (s *timeSearch) nextRange(from uint64, ms int64) (first, until uint64, err 
 }
 
 func (s *timeSearch) nextLocalRange(from uint64, ms int64) (first, until uint64, err error) {
-	if plain := s.plainEnd(s.partition, s.end); from < plain {
-		global, err := s.Log.OffsetForTimeReserving(ms, s.reserve) // these entries come first in the log
-		if err != nil || global < plain {
-			return max(from, global), plain, err
-		}
-		from = plain
-	}
 	first, found, err := s.Log.FindTimeInPartition(s.partition, from, ms)
 	if err != nil {
 		return from, 0, err

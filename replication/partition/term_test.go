@@ -39,7 +39,7 @@ func (m *modelLog) append(kind storage.Kind, body []byte) {
 }
 
 // appendBatch appends a batch with random records, sometimes in a new term.
-func (m *modelLog) appendBatch(kind storage.Kind, partition uint32) {
+func (m *modelLog) appendBatch(partition uint32) {
 	if m.rng.IntN(25) == 0 {
 		m.term += 1 + m.rng.Uint64N(2)
 	}
@@ -51,11 +51,9 @@ func (m *modelLog) appendBatch(kind storage.Kind, partition uint32) {
 		records[i] = batch.Record{Value: make([]byte, 200), Timestamp: b.times[i]}
 	}
 	body := batch.Append(nil, records, time.Now().UnixMilli())
-	if kind == storage.KindBatches {
-		row := batch.Row{Partition: partition, Count: uint32(len(records)), Offset: u.End, Length: uint32(len(body)), Checksum: batch.Checksum(body)}
-		body = append(batch.AppendTable(nil, []batch.Row{row}), body...)
-	}
-	m.append(kind, body)
+	row := batch.Row{Partition: partition, Count: uint32(len(records)), Offset: u.End, Length: uint32(len(body)), Checksum: batch.Checksum(body)}
+	body = append(batch.AppendTable(nil, []batch.Row{row}), body...)
+	m.append(storage.KindBatches, body)
 	m.batches = append(m.batches, b)
 }
 
@@ -181,12 +179,12 @@ func TestSearchesOfPartitions(t *testing.T) {
 		m := &modelLog{Reader: Reader{Log: log, Catalog: catalog.New(10, catalog.DefaultPolicy)}, t: t, rng: rand.New(rand.NewPCG(seed, 0)), term: 1}
 		m.check(0)
 		for range 100 {
-			m.appendBatch(storage.KindData, 0)
+			m.appendBatch(0)
 		}
 		body, _ := m.Catalog.Change([]catalog.Change{{Op: catalog.Create, Name: "a", Partitions: 1}})
 		m.append(storage.KindControl, body)
 		for range 300 {
-			m.appendBatch(storage.KindBatches, m.rng.Uint32N(2))
+			m.appendBatch(m.rng.Uint32N(2))
 		}
 		require.Equal(t, m.term, m.Catalog.Term())
 		trim := func() {

@@ -40,7 +40,7 @@ func newTieredLog(t *testing.T, seed uint64) *tieredLog {
 		require.NoError(t, l.Log.Close())
 	})
 	for range 30 {
-		l.appendBatch(storage.KindData, 0)
+		l.appendBatch(0)
 	}
 	tiered := []catalog.SettingValue{{Setting: catalog.RemoteStorage, Value: "true"}}
 	body, _ := l.Catalog.Change([]catalog.Change{
@@ -52,11 +52,11 @@ func newTieredLog(t *testing.T, seed uint64) *tieredLog {
 		if partition := l.rng.Uint32N(tieredPartitions); l.rng.IntN(6) == 0 {
 			l.appendTransaction(partition, i, []catalog.MarkerKind{catalog.Abort, catalog.Abort, catalog.Commit}[i%3])
 		} else {
-			l.appendBatch(storage.KindBatches, partition)
+			l.appendBatch(partition)
 		}
 	}
 	for range 40 { // so that all other batches are in sealed segments
-		l.appendBatch(storage.KindBatches, markers)
+		l.appendBatch(markers)
 	}
 	background.Advance(0)
 	return l
@@ -230,12 +230,38 @@ func TestTieredAnswersAreTheSame(t *testing.T) {
 	}
 }
 
-func TestEntriesRefuseTieredRecords(t *testing.T) {
+// A read of the whole log can begin and end in the middle of an entry.
+func TestLogBatchesOfALongTable(t *testing.T) {
+	l := newTieredLog(t, 1)
+	u, err := l.Catalog.Usage(1)
+	require.NoError(t, err)
+	body, rows := batch.Append(nil, make([]batch.Record, 2), 1), make([]batch.Row, maxLogBatches+10)
+	for i := range rows {
+		rows[i] = batch.Row{Partition: 1, Count: 2, Offset: u.End + uint64(2*i), Length: uint32(len(body)), Checksum: batch.Checksum(body)}
+	}
+	first := l.Log.EndOffset()
+	l.append(storage.KindBatches, append(batch.AppendTable(nil, rows), bytes.Repeat(body, len(rows))...))
+	offset, delta := first+3, uint64(2) // in the second batch
+	for _, count := range []int{maxLogBatches, 9, 0} {
+		batches, next, lease, err := l.LogBatches(l.Catalog.LogView(), offset, l.Log.EndOffset(), 1)
+		require.NoError(t, err)
+		require.Len(t, batches, count)
+		for _, b := range batches {
+			require.Equal(t, []uint64{1, u.End + delta, first + delta}, []uint64{uint64(b.Partition), b.Offset, b.GlobalOffset})
+			delta += 2
+		}
+		lease.Release()
+		require.Equal(t, first+delta, next)
+		offset = next
+	}
+}
+
+func TestLogBatchesRefuseTieredRecords(t *testing.T) {
 	l := newTieredLog(t, 1)
 	end, _, err := l.GlobalOffset(1, l.tier(1, 20)-1)
 	require.NoError(t, err)
 	for offset, want := range map[uint64]error{0: storage.ErrOutOfRange, end: storage.ErrOutOfRange, end + 1: nil} {
-		_, lease, err := l.Entries(l.Catalog.LogView(), offset, l.Log.EndOffset(), 1000)
+		_, _, lease, err := l.LogBatches(l.Catalog.LogView(), offset, l.Log.EndOffset(), 1000)
 		require.ErrorIs(t, err, want)
 		lease.Release()
 	}

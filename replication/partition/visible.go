@@ -1,7 +1,6 @@
 package partition
 
 import (
-	"errors"
 	"fmt"
 
 	"github.com/zue-log/zue/replication/catalog"
@@ -74,64 +73,11 @@ func (r Reader) hides(outcomes catalog.Outcomes, partition uint32, offset uint64
 // checkVisible returns an error unless the isolation shows the record at an offset of a batch.
 func (r Reader) checkVisible(view *catalog.View, partition uint32, offset uint64, b *storage.PartitionBatch) error {
 	if r.isolation == ReadCommitted && offset >= view.Stable && batch.Transactional(b.Body) {
-		return fmt.Errorf("%w: %w", &storage.OffsetError{Offset: offset, First: view.Start, End: view.Stable}, errUndecided)
+		return fmt.Errorf("%w: a transaction is still open", &storage.OffsetError{Offset: offset, First: view.Start, End: view.Stable})
 	}
 	hidden, err := r.hides(view.Outcomes, partition, b.Offset, b.Body)
 	if hidden {
 		return storage.ErrNoRecord
 	}
 	return err
-}
-
-// errUndecided ends a read at a batch whose outcome the view does not know.
-var errUndecided = errors.New("a transaction is still open")
-
-// Entries is like [storage.Log.ReadRaw], with the isolation ReadCommitted. It stops before the first entry with a batch that is not
-// decided in the view. If it returns no entries, their Next is end, or the offset of that entry. Entries before
-// [catalog.Catalog.TieredEnd] are out of range, because they may lack records.
-func (r Reader) Entries(view catalog.LogView, offset, end uint64, maxBytes int) (storage.RawEntries, storage.Lease, error) {
-	entries, lease, err := r.localEntries(view, offset, end, maxBytes)
-	first, refusal := r.Catalog.TieredEnd()
-	if offset < first {
-		refusal = &storage.OffsetError{Offset: offset, First: first, End: r.Log.EndOffset()}
-	}
-	if refusal != nil {
-		lease.Release()
-		return storage.RawEntries{}, storage.Lease{}, refusal
-	}
-	return entries, lease, err
-}
-
-func (r Reader) localEntries(view catalog.LogView, offset, end uint64, maxBytes int) (storage.RawEntries, storage.Lease, error) {
-	keep := func(index uint64, row batch.Row, body []byte) ([]byte, error) {
-		if index > view.Decided && batch.Transactional(body) {
-			return nil, errUndecided
-		}
-		if hidden, err := r.With(ReadCommitted).hides(view.Outcomes, row.Partition, row.Offset, body); hidden || err != nil {
-			return nil, err
-		}
-		return body, nil
-	}
-	for skipped := false; ; skipped = true {
-		raw, lease, err := r.Log.ReadRaw(offset, end, maxBytes)
-		if err != nil || len(raw.Bytes) == 0 {
-			return raw, lease, err
-		}
-		if skipped {
-			raw.Format = storage.FormatCleaned // only this format allows a gap before the first entry
-		}
-		raw, err = raw.Filter(keep)
-		undecided := errors.Is(err, errUndecided)
-		if len(raw.Bytes) > 0 && (err == nil || undecided) {
-			return raw, lease, nil
-		}
-		lease.Release()
-		offset = max(offset, raw.Next)
-		if undecided {
-			return storage.RawEntries{Next: offset}, storage.Lease{}, nil
-		}
-		if err != nil {
-			return storage.RawEntries{}, storage.Lease{}, err
-		}
-	}
 }

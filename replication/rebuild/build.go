@@ -41,10 +41,11 @@ func (s *Source) build(ctx context.Context, dir string) (id core.Identity, err e
 	if err == nil {
 		err = s.purge(ctx, log)
 	}
-	if err == nil && !s.library() {
+	forServer := s.converting || !s.library()
+	if err == nil && forServer {
 		id, err = core.Refound(log, &s.Former, s.catalog, s.o.Rand, s.o.Now())
 	}
-	if err == nil && !s.library() && s.Carry != nil {
+	if err == nil && forServer && s.Carry != nil {
 		err = s.appendCarry(log)
 	}
 	if err = errors.Join(err, log.Close()); err != nil {
@@ -65,16 +66,13 @@ func CreateMarker(fsys vfs.FS, path string) error {
 	return errors.Join(f.Sync(), f.Close())
 }
 
-// library reports whether only the storage library has used the log. Then it stays so.
-func (s *Source) library() bool { return s.Peer == 0 && !s.noState() && !s.state.Topics }
-
 // share gives the first segments to the new log, as links or as copies, and returns their number. They must be sealed,
 // undamaged and committed, so that neither log ever changes them. The last segment is never shared.
 func (s *Source) share(ctx context.Context, dir string) (n int, err error) {
 	for ; n < len(s.segments); n++ {
 		seg := &s.segments[n]
 		committed := s.Alone || s.Backup || seg.last.Index <= s.Committed
-		if !seg.sealed || seg.damaged || !committed || seg.last.Index >= s.End.Index {
+		if s.converting || !seg.sealed || seg.damaged || !committed || seg.last.Index >= s.End.Index {
 			break
 		}
 		to := filepath.Join(dir, filepath.Base(seg.path))
@@ -123,14 +121,22 @@ func (s *Source) copyFile(ctx context.Context, from, to string) (err error) {
 
 // rewriter appends entries to the new log, as cleaned segments.
 type rewriter struct {
-	log   *storage.Log
-	w     *storage.SegmentWriter
-	at    storage.Place // after the last entry
-	bytes int64         // size of a segment
+	log       *storage.Log
+	w         *storage.SegmentWriter
+	at        storage.Place // after the last entry
+	bytes     int64         // size of a segment
+	addTables bool          // the entries are plain ones, and each gets a partition table
 }
 
 // add adds an entry.
 func (r *rewriter) add(e *storage.Entry) error {
+	if r.addTables {
+		converted, err := e.WithTable(r.at.Chain)
+		if err != nil {
+			return err
+		}
+		e = &converted
+	}
 	err := r.w.AddEntry(e)
 	if errors.Is(err, storage.ErrTooLarge) {
 		if err = r.next(); err == nil {
@@ -160,6 +166,9 @@ func (r *rewriter) next() error {
 
 // finish lets the log end at a place.
 func (r *rewriter) finish(end storage.Place) error {
+	if r.addTables && end.Index == r.at.Index {
+		end.Chain = r.at.Chain
+	}
 	if end == r.log.LastPlace() {
 		return r.w.Discard()
 	}
@@ -178,7 +187,7 @@ func (s *Source) rewrite(ctx context.Context, log *storage.Log, segments []segme
 	if err != nil {
 		return err
 	}
-	r := &rewriter{log, w, log.LastPlace(), s.o.SegmentBytes}
+	r := &rewriter{log, w, log.LastPlace(), s.o.SegmentBytes, s.converting}
 	first, last := r.at.Index, s.End.Index
 	if planted.Bug("end not recovered") {
 		last = min(last, s.Committed)

@@ -33,13 +33,15 @@ type server struct {
 var now = 60 * 365 * 24 * time.Hour
 
 // start starts a server with the log in the directory dir.
-func start(t *testing.T, fsys vfs.FS, dir string) *server {
+func start(t *testing.T, fsys vfs.FS, dir string) *server { return startNode(t, fsys, dir, 3) }
+
+func startNode(t *testing.T, fsys vfs.FS, dir string, id core.NodeID) *server {
 	background := executor.NewManual(time.Now())
 	log, err := storage.Open(dir, storage.Options{FS: fsys, Executor: background, ManualCommit: true, SegmentBytes: storage.MinSegmentBytes})
 	require.NoError(t, err)
 	s := &server{T: t, log: log, background: background}
 	s.Core, err = core.New(core.Config{
-		Self: 3, Nodes: []core.Node{{ID: 3}}, Preferred: 3, ElectionTicks: 10, ReportTicks: 10, TimeoutTicks: 100, RetentionTicks: 2,
+		Self: id, Nodes: []core.Node{{ID: id}}, Preferred: id, ElectionTicks: 10, ReportTicks: 10, TimeoutTicks: 100, RetentionTicks: 2,
 		SegmentBytes: storage.MinSegmentBytes, CheckpointBytes: 10_000, Log: log, Rand: rand.New(rand.NewPCG(rand.Uint64(), 1)),
 		Now: func() (unix, uptime time.Duration) { return now, now },
 	})

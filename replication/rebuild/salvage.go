@@ -41,8 +41,6 @@ type salvage struct {
 	pending  bool   // there is damage after the last entry
 	bytes    int64  // of this damage
 	mark     uint64 // entries up to this index were durable
-	plainEnd uint64 // global offset after the last entry of storage.KindData
-	tables   bool   // there is an entry of storage.KindBatches
 
 	entry    *storage.Entry // in the last damaged range, or nil
 	torn     []catalog.Transaction
@@ -72,7 +70,7 @@ func (s *Source) PartitionName(partition uint32) string {
 
 func (s *Source) startSalvage(p storage.Place) {
 	s.salvage.guess = newCatalog()
-	s.StartCatalog(s.salvage.guess, p, s.state.Keep, s.First.Offset)
+	s.salvage.guess.Reset(p)
 	s.salvage.salvager, s.salvage.outcomes = catalog.NewSalvager(s.salvage.guess), false
 	s.salvage.lostControl = false
 }
@@ -116,12 +114,6 @@ func (s *Source) lose(index, records uint64) {
 
 // salvageEntry adds an entry to the catalogs.
 func (s *Source) salvageEntry(seg *segment, e *storage.Entry) error {
-	switch e.Kind {
-	case storage.KindData:
-		s.salvage.plainEnd = after(e).Offset
-	case storage.KindBatches:
-		s.salvage.tables = true
-	}
 	if seg.cleaned {
 		return nil
 	}
@@ -151,8 +143,9 @@ func (s *Source) finishSalvage() {
 		s.End.Offset += entries * maxEntryRecords
 		s.lose(s.End.Index, entries*maxEntryRecords)
 	}
-	if s.salvage.tables {
-		s.salvage.salvager.SetPlainEnd(s.salvage.plainEnd)
+	if s.library() {
+		s.describeLibrary() // the log has no topics that could be lost
+		return
 	}
 	unnamed, holes := s.salvage.salvager.Finish(s.End.Index+1, s.ends)
 	s.UnknownObjects = s.End.Index < s.Tiered

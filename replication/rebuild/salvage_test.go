@@ -160,34 +160,3 @@ func TestSalvageAnything(t *testing.T) {
 	}
 	require.Greater(t, lost, 50)
 }
-
-// Readers of partition 0 get whole entries up to PlainEnd. If it is too high, they get the records of other topics.
-func TestSalvagePlainEnd(t *testing.T) {
-	disk, _, _ := example(t)
-	s := start(t, disk, "data")
-	want := s.Catalog().PlainEnd()
-	s.stop()
-	lose := func(is func(*storage.Entry) bool) { // the last such entry
-		var last inspect.EntryItem
-		require.NoError(t, inspect.Walk(disk, "data", inspect.Options{}, func(item inspect.Item) error {
-			if e, ok := item.(*inspect.EntryItem); ok && is(&e.Entry) {
-				last = *e
-			}
-			return nil
-		}))
-		flip(t, disk, last.Path, last.Position+20)
-	}
-	lose(func(e *storage.Entry) bool { return e.Offset == want }) // the first entry with a table
-	_, s = salvaged(t, disk)
-	require.Equal(t, want, s.Catalog().PlainEnd())
-	s.write(1, 1)
-	s.stop()
-
-	// Now the first tables are in a cleaned segment. The checkpoint after it is lost.
-	lose(func(e *storage.Entry) bool { return strings.Contains(string(e.Body), "orders") })
-	require.NoError(t, removeFiles(disk, old))
-	src, s := salvaged(t, disk)
-	defer s.stop()
-	require.NotEmpty(t, src.Unnamed)
-	require.Equal(t, want, s.Catalog().PlainEnd())
-}

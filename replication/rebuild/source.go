@@ -112,6 +112,9 @@ type Source struct {
 	firsts, lastEntries map[uint32]uint64
 	markerKeys          map[int64]string // by producer: see MarkerKey
 
+	converting bool   // see Convert
+	plainBytes uint64 // length of the batches that the storage library has appended
+
 	plan *repository.Plan // from which the files come; may be nil
 	// inPieces says that the catalog has entries after the plan's base. baseOutdated is what Outdated was before them.
 	inPieces, baseOutdated bool
@@ -192,7 +195,14 @@ func (s *Source) load(ctx context.Context) error {
 	s.firsts, s.lastEntries = map[uint32]uint64{}, map[uint32]uint64{}
 	s.salvage.lostBatch = map[uint32]uint64{}
 	s.markerKeys, s.inPieces = map[int64]string{}, false
-	return s.walk(ctx, s.visit)
+	s.plainBytes = 0
+	if err := s.walk(ctx, s.visit); err != nil {
+		return err
+	}
+	if s.library() {
+		s.describeLibrary()
+	}
+	return nil
 }
 
 // walk calls visit for each item of the old log, until it returns errEnd.
@@ -279,7 +289,7 @@ func (s *Source) noState() bool {
 
 // startCatalog lets the catalog begin at a place after which no entries are missing.
 func (s *Source) startCatalog(p storage.Place) {
-	s.StartCatalog(s.catalog, p, s.state.Keep, s.First.Offset)
+	s.catalog.Reset(p)
 	if s.o.Salvage {
 		s.startSalvage(p)
 	}
@@ -317,7 +327,15 @@ func (s *Source) entry(seg *segment, e *storage.Entry) error {
 			_ = catalog.VisitMarkers(body, s.noteMarker) // the catalog reports the error
 		}
 	}
-	if s.o.Salvage {
+	switch {
+	case e.Kind == storage.KindData:
+		s.plainBytes += uint64(len(e.Body))
+		return nil
+	case s.converting, s.plainBytes > 0 && e.Kind == storage.KindBatches:
+		return fmt.Errorf("%w: entry %d is of kind %q", ErrNotConvertible, e.Index, e.Kind)
+	case s.plainBytes > 0:
+		return nil // the program that embeds the library has control entries of its own
+	case s.o.Salvage:
 		return s.salvageEntry(seg, e)
 	}
 	if seg.cleaned || len(s.Damage) > 0 {
@@ -357,9 +375,6 @@ func (s *Source) check() error {
 		return fmt.Errorf("%s: %w: records that it had at this point have moved to the bucket since; use an older backup, or another node's log", s.dir, ErrIncomplete)
 	case s.End == s.First:
 		return fmt.Errorf("%s: %w: it has no entries", s.dir, ErrIncomplete)
-	}
-	if !s.catalog.Complete() && s.Alone && !s.state.Topics { // then all records are in partition 0; a follower may not know yet
-		s.catalog.Adopt(s.End, s.First.Offset)
 	}
 	if !s.catalog.Complete() {
 		return fmt.Errorf("%s: %w: it does not have the list of all topics", s.dir, ErrIncomplete)

@@ -109,10 +109,13 @@ func (n *node) checkEntries(from uint64) error {
 		return nil
 	}
 	for more := true; more; {
-		raw, lease, err := n.reader().Entries(view, offset, end, 20_000)
-		more = len(raw.Bytes) > 0
-		if more {
-			err = n.seeEntries(s, raw)
+		batches, next, lease, err := n.reader().LogBatches(view, offset, end, 20_000)
+		more = next > offset
+		for _, b := range batches {
+			err = errors.Join(err, n.see(s, n.world.known(b.Partition), b.Offset, b.Body))
+			if r := n.records[b.GlobalOffset]; r.offset != b.Offset {
+				n.violated("a reader of the whole log on node %d gets offset %d at global offset %d, instead of %d", n.id, b.Offset, b.GlobalOffset, r.offset)
+			}
 		}
 		lease.Release()
 		if end, _ := n.core.Catalog().TieredEnd(); errors.Is(err, storage.ErrOutOfRange) && from < end {
@@ -121,7 +124,7 @@ func (n *node) checkEntries(from uint64) error {
 		if err != nil {
 			return err
 		}
-		offset = raw.Next
+		offset = next
 	}
 	n.checkSeen(s, n.records[from:offset])
 	if offset == end || view.Decided == 0 {
@@ -132,22 +135,6 @@ func (n *node) checkEntries(from uint64) error {
 		n.violated("a reader of the whole log on node %d stops at entry %d, but no transaction is open there", n.id, index)
 	}
 	return nil
-}
-
-func (n *node) seeEntries(s seen, raw storage.RawEntries) error {
-	entries, err := storage.NewEntryReader(raw)
-	for err == nil {
-		e, more, failed := entries.Next()
-		if !more {
-			return failed
-		}
-		for row, body := range e.Batches() {
-			if !row.IsGap() {
-				err = errors.Join(err, n.see(s, n.world.known(row.Partition), row.Offset, body))
-			}
-		}
-	}
-	return err
 }
 
 // uncommitted returns a record of an aborted or an open transaction that the node has in the entries from first to last, or nil.

@@ -49,7 +49,7 @@ func (n *node) appendShared(a *core.Append) {
 func (e *sharedEntry) excludes(a *core.Append) bool {
 	return slices.ContainsFunc(e.appends, func(earlier *core.Append) bool {
 		return slices.ContainsFunc(earlier.Batches, func(b core.Batch) bool {
-			return slices.ContainsFunc(a.Batches, func(other core.Batch) bool { return b.Excludes(&other) })
+			return slices.ContainsFunc(a.Batches, func(other core.Batch) bool { return b.SharesSequence(&other) })
 		})
 	})
 }

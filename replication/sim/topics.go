@@ -373,9 +373,8 @@ func (w *world) checkExpiry(before map[*partition]extent) {
 			w.stats.Expired++
 			age, limit := w.age(r), time.Duration(old.policy.RetentionMillis)*time.Millisecond
 			dropped := offset < p.tiered && old.policy.DropsObjects()
-			cleaned := r.aborted() || p.compacted                   // the start skips batches that the leader's files lack
-			plain := p.number == 0 && start <= w.catalog.PlainEnd() // then control entries count, too
-			oversized := old.policy.RetentionBytes >= 0 && (p.tiered == 0 || cleaned || plain || p.keepsBytes(start, old.policy.RetentionBytes))
+			cleaned := r.aborted() || p.compacted // the start skips batches that the leader's files lack
+			oversized := old.policy.RetentionBytes >= 0 && (p.tiered == 0 || cleaned || p.keepsBytes(start, old.policy.RetentionBytes))
 			due := !old.policy.Importing && (oversized || limit >= 0 && age >= limit-clockTolerance)
 			// Imported records expire by their timestamps. Retention cannot see the timestamp of one that compaction has removed.
 			gone := r.hole || r.imported && !old.policy.Importing && w.mayBeCompacted(r)

@@ -245,3 +245,21 @@ func simpleValue(b []byte, at int) int {
 	}
 	return at
 }
+
+// Find skips to the record at offset, and decodes it into rec like [Reader.Next]. It returns false if the rest of the batch has no such record.
+func (r *Reader) Find(offset uint64, rec *Record) (found bool, err error) {
+	for {
+		at := r.Position()
+		next, ok, err := r.Skip()
+		if err != nil || !ok || next > offset {
+			return false, err
+		}
+		if next < offset {
+			continue
+		}
+		if err := r.Seek(at); err != nil {
+			return false, err
+		}
+		return r.Next(rec)
+	}
+}

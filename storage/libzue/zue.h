@@ -15,11 +15,10 @@
  * program, and shows how to build and link.
  *
  * RECORDS. A record has a key, a value, headers and a timestamp. Its offset is its number in the
- * log: 0, 1, 2, and so on. The library and zue-server use the same files (storage/FORMAT.md), and
- * each can open a log that the other has closed. The exception is the log of a node whose cluster
- * has several members: zue_open fails with ZUE_ESHARED. If a server has appended to other topics
- * than "default", all offsets here are global: they number the records of all topics together.
- * Appends to such a log fail with ZUE_ETOPICS.
+ * log: 0, 1, 2, and so on. zue-server can take over a log that the library has closed, with the
+ * same offsets (docs/guides/library-log.md). The library can read the log of a stopped server, but
+ * appends fail with ZUE_ETOPICS. The offsets are then global: they number the records of all topics
+ * together. If the server's cluster has several members, zue_open fails with ZUE_ESHARED.
  *
  * RESULTS. Functions that can fail return ZUE_OK, which is 0, or a negative code. zue_strerror
  * describes the code, zue_last_error the failure. Other results are written through pointers, which
@@ -151,7 +150,7 @@ enum {
     ZUE_EACCES = -1022,    /* no permission for a file or directory */
     ZUE_EIO = -1023,       /* another error of the operating system */
     ZUE_ESHARED = -1024,   /* the log belongs to a node of a cluster with several members */
-    ZUE_ETOPICS = -1025,   /* the log has topics, so only zue-server can append to it */
+    ZUE_ETOPICS = -1025,   /* a server has used the log, so only zue-server can append */
     ZUE_EREMOVED = -1026   /* the record was removed, although the log has earlier ones */
 };
 

@@ -253,10 +253,8 @@ func (t *tally) add(partition uint32, offset uint64, bytes int) {
 		t.finish()
 		t.begin(partition)
 	case offset <= t.start:
-		t.dead += t.bytes      // it ends before the next one
-		if t.offset < offset { // otherwise it stands for control entries
-			t.needs.removed = shorter(t.needs.removed, t.bound)
-		}
+		t.dead += t.bytes // it ends before the next one
+		t.needs.removed = shorter(t.needs.removed, t.bound)
 	default:
 		t.live += t.bytes
 		if t.offset < t.start { // the start is in its middle, or after its end
@@ -269,9 +267,6 @@ func (t *tally) add(partition uint32, offset uint64, bytes int) {
 		t.counted.add(offset, uint64(bytes))
 	}
 }
-
-// hasRecords reports whether the segment has more than control entries, which VisitRows takes for batches of partition 0.
-func (t *tally) hasRecords() bool { return t.segment.Last.Offset > t.segment.Before.Offset }
 
 // begin is called before the first batch of a partition.
 func (t *tally) begin(partition uint32) {
@@ -288,7 +283,7 @@ func (t *tally) begin(partition uint32) {
 	}
 	t.shortest = shorter(t.shortest, t.bound)
 	t.compact = t.compact || p.Compact || !exists && start == 0 // an incomplete catalog cannot tell
-	if p.Compact && p != t.noted && t.hasRecords() && t.segment.Last.Index > t.c.Compacted().Index {
+	if p.Compact && p != t.noted && t.segment.Last.Index > t.c.Compacted().Index {
 		t.noted = p
 		t.c.noteCompacted(&t.needs, t.segment, &p)
 	}
@@ -326,9 +321,6 @@ func (t *tally) count(sealed bool) error {
 				t.needs.removed = b.bound
 			}
 		}
-	}
-	if !t.hasRecords() {
-		t.needs = bounds{}
 	}
 	if err := t.c.resolve(s, t); err != nil {
 		return err

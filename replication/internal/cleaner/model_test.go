@@ -291,10 +291,6 @@ func TestModel(t *testing.T) {
 	for seed := range uint64(12) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			m := newModel(t, seed)
-			for range m.rng.IntN(2) * 100 {
-				r := m.record()
-				m.note(m.append(storage.KindData, batch.Append(nil, []storage.Record{r}, 1)), part{records: []storage.Record{r}})
-			}
 			set := func(s catalog.Setting, v any) catalog.SettingValue {
 				return catalog.SettingValue{Setting: s, Value: fmt.Sprint(v)}
 			}

@@ -49,7 +49,7 @@ func (o *obsolete) reset() {
 // measure subtracts a batch of this size from the room of its entry. It must be called for each batch of the segment in order.
 func (o *obsolete) measure(index uint64, size int) {
 	if n := len(o.rooms); n == 0 || o.rooms[n-1].index != index {
-		o.rooms = append(o.rooms, entryRoom{index, storage.MaxEntryBytes - batch.TableBytes(1)})
+		o.rooms = append(o.rooms, entryRoom{index, storage.MaxBatchBytes})
 	}
 	o.rooms[len(o.rooms)-1].bytes -= size + batch.TableBytes(2) // its row, and perhaps a gap row
 }

@@ -94,8 +94,5 @@ func (c *Cleaner) Size(partition uint32, u catalog.Usage) uint64 {
 		return average
 	}
 	bytes := since(s.Start, s.live+u.Bytes-s.Bytes)
-	if partition == 0 && u.Start < c.catalog.PlainEnd() { // the pass has also counted the headers of these entries
-		return min(bytes, average)
-	}
 	return min(bytes, u.Bytes)
 }

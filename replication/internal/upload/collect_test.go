@@ -83,7 +83,7 @@ func TestManyObjectsMustBeFull(t *testing.T) {
 		s.settle()
 	}
 	require.Equal(t, 4, s.Catalog().ObjectCount())
-	require.EqualValues(t, 2+2*9, s.tieredEnd(), "nine records fill an object")
+	require.EqualValues(t, 2+2*10, s.tieredEnd(), "ten records fill an object")
 	require.Zero(t, s.Status().Tier.Lag)
 }
 

@@ -8,7 +8,6 @@ import (
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/fault"
-	"github.com/zue-log/zue/storage/batch"
 )
 
 // AppendAndWait appends 1 to [wire.MaxAppendBatches] batches of different partitions, all or none, and returns when the outcome is
@@ -68,24 +67,6 @@ func (c *Caller) resolveBatches(batches forwardedBatches) error {
 		}
 	}
 	return nil
-}
-
-// AppendRecord appends a record without a timestamp, and returns its offset. It needs the right write, and this node must lead. The
-// records of concurrent calls share a batch, which is faster than a batch for each.
-func (c *Caller) AppendRecord(p PartitionRef, rec batch.Record) (offset uint64, err error) {
-	number, err := c.Resolve(wire.RightWrite, &p)
-	if err != nil {
-		return 0, err
-	}
-	var r Run
-	if err := c.AddRecord(&r, number, rec, batch.Size([]batch.Record{rec}, 0)); err != nil {
-		return 0, err
-	}
-	done := make(chan struct{})
-	a := Append{Last: true, Alone: true, Done: func() { close(done) }}
-	c.AppendRun(&r, &a)
-	<-done
-	return a.First, a.Err
 }
 
 // appendOutcome has the first offset of each batch, or else the end of each batch's partition.

@@ -14,8 +14,9 @@ import (
 
 const (
 	// Approximate memory, in bytes, for a batch in an answer, and for keeping a further segment mapped.
-	batchMemory   = 48
-	segmentMemory = 2 << 10
+	batchMemory    = 48
+	logBatchMemory = 64
+	segmentMemory  = 2 << 10
 	// basicMemory is what a result may take like any request. Beyond it, it gets only memory that the server can spare.
 	basicMemory = 64 << 10
 	// basicLeases is the same for the number of segments that a result keeps mapped.
@@ -29,8 +30,8 @@ const (
 // fetchResult is what a [Fetch] has read.
 type fetchResult struct {
 	Answer []Fetched
-	// Entries has the records in the answer to a fetch of the whole log, which is the only partition then.
-	Entries storage.RawEntries
+	// LogBatches has the records in the response to a fetch of the whole log, which is the only partition then.
+	LogBatches []partition.LogBatch
 
 	applied uint64                     // for the whole log: the catalog's last entry
 	leases  map[storage.Lease]struct{} // one for each segment
@@ -234,22 +235,27 @@ func (f *Fetch) readRecords(p *Fetched) error {
 		return storage.ErrBeyondLimit
 	case f.takePrepared(p):
 		return nil
-	case !p.Ref.wholeLog():
-		return f.readBatches(p)
+	case p.Ref.wholeLog():
+		return f.readLog(p)
 	}
-	entries, lease, err := f.caller.committed().Entries(f.caller.broker.catalog.LogView(), p.Offset, p.Until, f.options.MaxBytes)
+	return f.readBatches(p)
+}
+
+// readLog reads the next batches of the whole log.
+func (f *Fetch) readLog(p *Fetched) error {
+	batches, next, lease, err := f.caller.committed().LogBatches(f.caller.broker.catalog.LogView(), p.Offset, p.Until, f.options.MaxBytes)
 	if err != nil {
 		return err
 	}
-	if len(entries.Bytes) == 0 {
-		p.Until = entries.Next // it is lower if the catalog lags behind the log
-	}
-	if entries.Format == storage.FormatCleaned { // they may be a copy
-		f.memory += len(entries.Bytes)
+	if next == p.Offset {
+		p.Until = next // the catalog lags behind the log, and does not know the outcome of the next batch yet
 	}
 	f.hold(lease)
-	f.Entries, p.Next, p.records = entries, entries.Next, entries.Next-p.Offset
-	f.count(p, len(entries.Bytes))
+	f.memory += cap(batches) * logBatchMemory
+	f.LogBatches, p.Next, p.records = batches, next, next-p.Offset
+	for i := range batches {
+		f.count(p, wire.BatchPositionSize+batch.FrameSize+len(batches[i].Body))
+	}
 	return nil
 }
 

@@ -57,12 +57,11 @@ func (v *Inventory) Size(t Topic, index int) (bytes int64, err error) {
 	u, err := b.catalog.Usage(number)
 	policy, _, _ := b.catalog.Policy(number)
 	u.Start = min(max(u.Start, b.localStart(number)), u.End)
-	unindexed := number == 0 && u.Start < min(u.End, b.catalog.PlainEnd()) // PartitionBytes would count the headers of these entries
 	switch {
 	case err != nil:
 	case u.Start == 0 && !policy.Compact:
 		bytes = int64(u.Bytes)
-	case unindexed || v.large():
+	case v.large():
 		bytes = int64(b.Node.Size(number, u))
 	case v.meter.Gone() || v.meter.Account.Err() != nil || b.Limits.Stopping.Err() != nil: // reading all indexes can take minutes
 		err = fault.New(fault.Overloaded, "the server has stopped measuring partitions: retry with fewer ones")

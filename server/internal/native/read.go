@@ -66,14 +66,14 @@ func (s *session) fetch(m wire.FetchRequest) error {
 func (s *session) sendFetched(f *broker.Fetch) error {
 	size := 0
 	for i := range f.Answer {
-		header := s.headerOf(f, &f.Answer[i])
+		header := s.headerOf(&f.Answer[i])
 		size += header.Size() + f.Answer[i].Bytes
 	}
 	s.TakeBuffer()
 	s.Out = wire.AppendFetchHeader(s.Out, len(f.Answer), size)
 	for i := range f.Answer {
 		p := &f.Answer[i]
-		header := s.headerOf(f, p)
+		header := s.headerOf(p)
 		s.Out = append(header.AppendHeaderTo(s.Out, p.Bytes+len(header.Data)), header.Data...)
 		for _, b := range p.Batches {
 			if err := s.SendBatch(b.Offset, broker.NoEpoch, b.Checksum, b.Body); err != nil {
@@ -81,20 +81,25 @@ func (s *session) sendFetched(f *broker.Fetch) error {
 			}
 		}
 	}
-	return s.Send(f.Entries.Bytes)
+	for _, b := range f.LogBatches {
+		s.TakeBuffer()
+		s.Out = wire.BatchPosition{Partition: b.Partition, GlobalOffset: b.GlobalOffset}.AppendTo(s.Out)
+		if err := s.SendBatch(b.Offset, broker.NoEpoch, b.Checksum, b.Body); err != nil {
+			return err
+		}
+	}
+	return s.Send(nil) // the batches must be written before the fetch is released
 }
 
 // headerOf returns a partition of the answer without its records.
-func (s *session) headerOf(f *broker.Fetch, p *broker.Fetched) wire.FetchedPartition {
+func (s *session) headerOf(p *broker.Fetched) wire.FetchedPartition {
 	header := wire.FetchedPartition{Partition: p.Ref.Number(), First: p.Start, End: p.Until, Error: refusal(p.Err, s.External())}
-	switch {
-	case len(p.Batches) > 0:
-		header.Format = wire.FormatBatches
-	case p.Bytes > 0:
-		header.Format, header.Seed = wire.Format(f.Entries.Format), f.Entries.Seed
-	case p.Offset < p.Next && p.Next < p.Until: // without data, the client would continue at the end
+	if p.OnlyGap() && p.Next < p.Until { // without data, the client would continue at the end
+		if header.Partition == wire.WholeLog {
+			header.Data = wire.BatchPosition{Partition: wire.WholeLog, GlobalOffset: p.Next - 1}.AppendTo(nil)
+		}
 		body := batch.Empty()
-		header.Format, header.Data = wire.FormatBatches, append(batch.AppendFrame(nil, p.Next-1, batch.Checksum(body), len(body)), body...)
+		header.Data = append(batch.AppendFrame(header.Data, p.Next-1, batch.Checksum(body), len(body)), body...)
 	}
 	return header
 }

@@ -104,7 +104,7 @@ func (x *session) append(appends []newAppend) ([]recordPlace, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := e.submit(&x.caller, appends[0].Records[0].Timestamp == nil); err != nil {
+	if err := e.submit(&x.caller); err != nil {
 		return nil, err
 	}
 	return e.recordPlaces(), nil
@@ -246,14 +246,8 @@ func (e *entry) batchFor(t broker.Topic, partition int) (int, error) {
 	return len(e.batches) - 1, nil
 }
 
-// submit appends the entry, and sets First in its batches. untimed says that the client has given the first record no timestamp.
-func (e *entry) submit(c *broker.Caller, untimed bool) (err error) {
-	if b, rec := &e.batches[0], e.records[0][0]; len(e.places) == 1 && untimed && !b.Conditional && c.Leads() {
-		rec.Timestamp = 0
-		if b.First, err = c.AppendRecord(b.To, rec); !errors.Is(err, fault.NotLeader) {
-			return err
-		}
-	}
+// submit appends the entry, and sets First in its batches.
+func (e *entry) submit(c *broker.Caller) (err error) {
 	if err := e.encode(); err != nil {
 		return err
 	}

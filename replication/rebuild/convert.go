@@ -1,0 +1,68 @@
+package rebuild
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/storage"
+)
+
+// docs/internals/conversion.md has the design of this file.
+
+// ErrNotConvertible says that a log of the storage library has entries that a server's log cannot have.
+var ErrNotConvertible = errors.New("the log has entries that a server cannot take over")
+
+// NeedsConversion reports whether the storage library has written a log, so that no node can use it before [Convert].
+func NeedsConversion(log *storage.Log) bool {
+	if log.State().Topics {
+		return false
+	}
+	// A node's log always has a checkpoint or its first entry, but the library can remove all entries and keep its end offset.
+	emptied := log.RecordKind() == 0 && log.FirstPlace() == log.LastPlace() && log.LastPlace().Offset > 0
+	return log.RecordKind() == storage.KindData || emptied
+}
+
+// Convert makes the storage library's log in dir that of a new cluster with one member. Its records keep their offsets, in partition 0 of the
+// topic "default". The library's files move to old, a result of [OldPath]. Options.Until and Options.Salvage must not be set.
+//
+// The error wraps vfs.ErrLocked if a process uses the directory, storage.ErrCorrupt if the log is damaged, or [ErrNotConvertible].
+// After an error or a crash, call [Resume], and start again if it had nothing to finish.
+func Convert(ctx context.Context, dir, old string, o Options) error {
+	s := &Source{dir: dir, o: o.withDefaults(), last: math.MaxUint64, converting: true}
+	// The log is read under the lock of Swap, so that the library cannot append a record that the new log would miss.
+	err := Swap(s.o.FS, dir, old, func(part string) error {
+		if err := s.load(ctx); err != nil {
+			return err
+		}
+		if s.Peer != 0 {
+			return fmt.Errorf("%w: node %d has used it", ErrNotConvertible, s.Peer.Node())
+		}
+		if len(s.Damage) > 0 {
+			return s.Damage[0]
+		}
+		_, err := s.build(ctx, part)
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("convert the storage library's log in %s: %w", dir, err)
+	}
+	return nil
+}
+
+// library reports whether the log is the storage library's. A salvage leaves it so, because the program that has written it may still need it.
+func (s *Source) library() bool {
+	return s.converting || s.plainBytes > 0 || s.untouchedByNodes()
+}
+
+// untouchedByNodes reports whether the state file is intact, and neither it nor an entry is from a node.
+func (s *Source) untouchedByNodes() bool {
+	return !s.noState() && s.Peer == 0 && !s.state.Topics && len(s.ends) == 0
+}
+
+// describeLibrary sets the catalog to that of the converted log.
+func (s *Source) describeLibrary() {
+	s.catalog.ResetWithDefault(s.End, catalog.Usage{Start: s.First.Offset, End: s.End.Offset, Bytes: s.plainBytes})
+}
