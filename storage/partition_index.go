@@ -141,6 +141,9 @@ const (
 	rowChunk = 1 << 9 // number of rows that are allocated at a time
 	// maxRowWalk is the number of rows that a reader follows in a list, before it sorts all rows instead.
 	maxRowWalk = 4096
+	// A lookup of one batch has no use for the rows on its way, so it sorts sooner: after lookupWalk rows, and one more for each
+	// lookupWalk rows that it would have to sort.
+	lookupWalk = 32
 )
 
 // liveRows are the rows of a segment that gets entries, in the order of the log. An append must not cost a cache miss
@@ -219,9 +222,9 @@ func (x *liveRows) add(pos int64, term uint64, t batch.Table, body []byte, verif
 	}
 }
 
-// find is like partitionRows.find, but may return only the first ones of the rows.
-func (x *liveRows) find(partition uint32, offset uint64) partitionRows {
-	rows, ok := x.walk(partition, offset)
+// find is like partitionRows.find, but may return only the first ones of the rows. limit is as for findRows.
+func (x *liveRows) find(partition uint32, offset uint64, limit int) partitionRows {
+	rows, ok := x.walk(partition, offset, limit)
 	if !ok {
 		rows = x.sort().find(partition, offset)
 	}
@@ -240,16 +243,24 @@ func (x *liveRows) startsAfter(partition uint32, offset uint64) bool {
 }
 
 // walk implements find. It returns false if there are too many rows to follow.
-func (x *liveRows) walk(partition uint32, offset uint64) (rows partitionRows, ok bool) {
+func (x *liveRows) walk(partition uint32, offset uint64, limit int) (rows partitionRows, ok bool) {
 	x.mu.RLock()
 	defer x.mu.RUnlock()
 	if x.count == 0 {
 		return nil, true
 	}
+	older := x.sorted.find(partition, offset)
+	if older.count() > 1 && older.row(1).Partition == partition {
+		return older, true
+	}
+	maxSteps := maxRowWalk
+	if limit == 1 {
+		maxSteps = min(lookupWalk+int(x.count)/lookupWalk, maxRowWalk)
+	}
 	var few [32]uint32
 	found, before := few[:0], false
 	at := x.newest[x.hash(partition)]
-	for steps := 0; at > x.nsorted && steps < maxRowWalk && !before; steps++ {
+	for steps := 0; at > x.nsorted && steps < maxSteps && !before; steps++ {
 		r := x.row(at - 1)
 		if r.Partition == partition {
 			found = append(found, at-1)
@@ -259,15 +270,12 @@ func (x *liveRows) walk(partition uint32, offset uint64) (rows partitionRows, ok
 	}
 	if at > 0 && !before {
 		// There may be older rows.
-		rows = x.sorted.find(partition, offset)
-		if rows.count() > 1 && rows.row(1).Partition == partition {
-			return rows, true
-		}
 		if at > x.nsorted {
 			return nil, false
 		}
-		rows = slices.Clip(rows[:min(len(rows), layout.PartitionRowSize)])
+		rows = slices.Clip(older[:min(len(older), layout.PartitionRowSize)])
 	}
+	found = found[max(len(found)-1-limit, 0):]
 	rows = slices.Grow(rows, len(found)*layout.PartitionRowSize)
 	for _, i := range slices.Backward(found) {
 		rows = x.row(i).AppendTo(rows)
@@ -347,7 +355,7 @@ func (s *segment) terms() []layout.TermStart {
 func (l *Log) findRows(s *segment, partition uint32, offset uint64, limit int) (rows partitionRows, first uint64, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	if live := s.partitions.live.Load(); live != nil {
-		rows = live.find(partition, offset)
+		rows = live.find(partition, offset, limit)
 	} else {
 		rows, err = l.selectRows(s, func(x *sortedRows) (partitionRows, error) { return x.find(partition, offset, limit, l.disk) })
 	}

@@ -277,7 +277,7 @@ func (m *partitionModel) damageIndexes(mem *vfs.Mem) {
 func TestLiveRows(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	x := newLiveRows(64 << 20)
-	require.Empty(t, x.find(1, 0))
+	require.Empty(t, x.find(1, 0, 1))
 	partitions := []uint32{7}
 	for p := uint32(8); len(partitions) < 4; p++ {
 		if x.hash(p) == x.hash(7) {
@@ -304,7 +304,7 @@ func TestLiveRows(t *testing.T) {
 		if rng.IntN(2) == 0 {
 			from = uint64(max(2*i-rng.IntN(100), 0))
 		}
-		rows := x.find(p, from)
+		rows := x.find(p, from, 1+int(from%2)*maxRead)
 		n, _ := slices.BinarySearch(want[p], from+1)
 		n = max(n-1, 0)
 		if len(want[p]) == 0 {

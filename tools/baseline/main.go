@@ -13,6 +13,7 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"regexp"
 	"slices"
 	"text/tabwriter"
 	"time"
@@ -24,15 +25,18 @@ var (
 	rounds     = flag.Int("rounds", 11, "number of rounds, each with new servers")
 	duration   = flag.Duration("duration", 500*time.Millisecond, "duration of each workload on each server")
 	size       = flag.Int("size", 100, "bytes in each record")
+	only       = flag.String("workloads", "", "regular expression that selects the workloads")
 	syncPolicy = flag.String("sync", "always", "the servers' --sync")
 )
 
 func main() {
 	flag.Parse()
-	if flag.NArg() < 2 || *rounds < 1 || *size < 0 {
+	selected, err := regexp.Compile(*only)
+	if err != nil || flag.NArg() < 2 || *rounds < 1 || *size < 0 {
 		fmt.Fprintln(os.Stderr, "usage: baseline [flags] BASELINE_SERVER SERVER...")
 		os.Exit(2)
 	}
+	workloads = slices.DeleteFunc(workloads, func(w workload) bool { return !selected.MatchString(w.name) })
 	results := map[cell][]result{}
 	for round := range *rounds {
 		if err := runRound(flag.Args(), round, results); err != nil {
