@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"runtime/debug"
@@ -21,15 +22,12 @@ import (
 // Errors: ErrNoRecord if the log does not have the record; the error of reserve; and those of [Log.ReadPartition].
 func (l *Log) ReadPartitionRecord(partition uint32, offset uint64, reserve func(bytes int) error) (rec Record, b PartitionBatch, _ Lease, err error) {
 	s, err := l.consistent(func() (*segment, error) {
-		s, rows, err := l.rowsFrom(*l.segments.Load(), partition, offset, 1)
-		if err != nil {
-			return s, err
+		search := partitionSearch{log: l, segments: *l.segments.Load(), partition: partition, offset: offset, limit: 1}
+		if err := search.run(); err != nil || search.best == nil {
+			return search.best, cmp.Or(err, ErrNoRecord)
 		}
-		if s == nil {
-			return nil, ErrNoRecord
-		}
-		b, err = s.readRecord(rows, offset, unzipper{&l.unzip, reserve}, &rec)
-		return s, err
+		b, err = search.best.readRecord(search.rows, offset, unzipper{&l.unzip, reserve}, &rec)
+		return search.best, err
 	})
 	if err != nil {
 		Lease{s}.Release()
@@ -39,13 +37,10 @@ func (l *Log) ReadPartitionRecord(partition uint32, offset uint64, reserve func(
 	return rec, b, Lease{s}, nil
 }
 
-// readRecord decodes the record at offset from the batch in the first row, and returns that batch.
+// readRecord decodes the record at offset from the batch in the first row, which must not start after it, and returns that batch.
 func (s *segment) readRecord(rows partitionRows, offset uint64, z unzipper, rec *Record) (b PartitionBatch, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	row := rows.row(0)
-	if row.Offset > offset {
-		return b, ErrNoRecord
-	}
 	id := batchID{container: s.first(), seed: s.stored, position: uint64(row.Position), checksum: row.Checksum}
 	body, index, err := s.indexedBatch(id, &row)
 	if err != nil {
