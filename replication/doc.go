@@ -6,5 +6,5 @@
 // caller provides the [Transport] that carries messages between nodes.
 package replication
 
-// Version is the version of this library, as in CHANGELOG.md.
+// Version is the version of this library.
 const Version = "0.2.0"

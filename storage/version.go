@@ -2,7 +2,7 @@ package storage
 
 import "github.com/zue-log/zue/storage/internal/layout"
 
-// Version is the version of this library, as CHANGELOG.md has it.
+// Version is the version of this library.
 const Version = "0.2.0"
 
 // FormatVersion is the version of the files that this library writes and reads: see

@@ -1,4 +1,4 @@
 package wire
 
-// Version is the version of module net, as in CHANGELOG.md.
+// Version is the version of module net.
 const Version = "0.2.0"

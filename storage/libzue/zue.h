@@ -115,7 +115,7 @@ extern "C" {
  * ABI version, structs may grow, because they contain their size, and codes and values never
  * change.
  */
-#define ZUE_VERSION "0.2.0" /* version of the library; see storage/CHANGELOG.md */
+#define ZUE_VERSION "0.2.0" /* version of the library */
 #define ZUE_ABI_VERSION 1
 
 /* Returns the ZUE_VERSION of the linked library, as static text. */

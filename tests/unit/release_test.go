@@ -4,7 +4,6 @@ package unit
 import (
 	"os"
 	"path/filepath"
-	"regexp"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -14,19 +13,15 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-var release = regexp.MustCompile(`(?m)^## (\S+)`)
-
-// The version of each library must be the newest one in its changelog.
+// Each library must report the version that go.mod requires, because a release tags it with that version.
 func TestVersions(t *testing.T) {
+	text, err := os.ReadFile(filepath.Join("..", "..", "go.mod"))
+	require.NoError(t, err)
 	for module, version := range map[string]string{
 		"storage":     storage.Version,
 		"net":         wire.Version,
 		"replication": replication.Version,
 	} {
-		text, err := os.ReadFile(filepath.Join("..", "..", module, "CHANGELOG.md"))
-		require.NoError(t, err)
-		newest := release.FindStringSubmatch(string(text))
-		require.NotNil(t, newest, "%s: no release in the changelog", module)
-		require.Equal(t, newest[1], version, module)
+		require.Contains(t, string(text), "github.com/zue-log/zue/"+module+" v"+version+"\n")
 	}
 }
