@@ -26,14 +26,18 @@ func TestReservedTopics(t *testing.T) {
 	t.Parallel()
 	addr, s, _ := start(t, storage.Options{})
 	p, c := newPeer(t, addr), dial(t, addr)
-	for _, name := range wire.ReservedTopics() {
+	for _, name := range []string{
+		wire.UsersTopic, "__zue_", "__zue_future", wire.OffsetsTopic, "__transaction_state", "__share_group_state", "__cluster_metadata",
+	} {
 		p.send(wire.TopicChangeRequest{Changes: []wire.TopicChange{{Op: wire.CreateTopic, Name: name, Partitions: 1}}})
 		require.Equal(t, wire.TypeError, p.frame().Type, name)
 		require.NotZero(t, createTopic(t, c, name).ErrorCode, name)
 		askKafka[*kmsg.MetadataResponse](t, c, &kmsg.MetadataRequest{AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: &name}}})
 	}
 	require.Equal(t, 2, s.member.Status().Topics.Count, "the server has created only the topic of offsets")
-	p.appendTo(p.create("__debezium-heartbeat.db", 1)[0], "other names are free")
+	for _, name := range []string{"__debezium-heartbeat.db", "_schemas", "__zue", "__zuerich"} {
+		p.appendTo(p.create(name, 1)[0], "other names are free")
+	}
 
 	offsets, _ := s.node.Catalog().Lookup(wire.OffsetsTopic)
 	number := offsets.Partitions[0]

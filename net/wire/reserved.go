@@ -5,22 +5,21 @@ import (
 	"strings"
 )
 
-// The topics in which the server keeps its users, and the offsets of consumer groups.
+// ReservedPrefix begins the names of Zue's internal topics, so that a later version can add one without taking a user's topic.
+// It is longer than "__", because Kafka's tools create topics such as __debezium-heartbeat.
+const ReservedPrefix = "__zue_"
+
+// The topics in which the server keeps its users, and the offsets of consumer groups. Monitoring tools expect Kafka's name for the latter.
 const (
-	UsersTopic   = "__users"
+	UsersTopic   = ReservedPrefix + "users"
 	OffsetsTopic = "__consumer_offsets"
 )
 
-// ReservedTopics returns the names that the server needs for its own topics, now or in later versions. No client may create,
-// change or delete such a topic, or append to it. Other names that begin with "__" are free, as in Kafka.
-func ReservedTopics() []string { return slices.Clone(reservedTopics) }
+// kafkaTopics has the names that Kafka's tools take for a broker's own topics.
+var kafkaTopics = []string{OffsetsTopic, "__transaction_state", "__share_group_state", "__cluster_metadata"}
 
-var reservedTopics = []string{
-	UsersTopic, OffsetsTopic, "__transactions", "__share_groups", "__tokens", "__objects", "__imports",
-	"__transaction_state", "__share_group_state", "__cluster_metadata", // Kafka's tools take these for the broker's own
-}
-
-// ReservedTopic reports whether a name is one of [ReservedTopics].
+// ReservedTopic reports whether a name begins with [ReservedPrefix], or is that of one of Kafka's internal topics. No client may create,
+// change or delete such a topic, or append to it.
 func ReservedTopic(name string) bool {
-	return strings.HasPrefix(name, "__") && slices.Contains(reservedTopics, name)
+	return strings.HasPrefix(name, ReservedPrefix) || slices.Contains(kafkaTopics, name)
 }

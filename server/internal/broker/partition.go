@@ -259,17 +259,23 @@ type reservedNames struct {
 	highest uint32
 }
 
+func (r *reservedNames) add(t catalog.Topic) {
+	for _, number := range t.Partitions {
+		r.names[number] = t.Name
+	}
+}
+
 // reserved returns the topic of a partition that exists, if the topic is reserved.
 func (n *topicNames) reserved(topics *catalog.Catalog, number uint32) (name string, reserved bool) {
 	known := n.internal.Load()
 	if known == nil || number > known.highest {
 		complete := topics.Complete() // otherwise, partitions with lower numbers may still be missing
 		known = &reservedNames{map[uint32]string{}, number}
-		for _, name := range wire.ReservedTopics() {
-			t, _ := topics.Lookup(name)
-			for _, p := range t.Partitions {
-				known.names[p] = name
-			}
+		offsets, _ := topics.Lookup(wire.OffsetsTopic) // the only internal topic without the prefix
+		known.add(offsets)
+		for next := topics.List(wire.ReservedPrefix, 1); len(next) > 0 && wire.ReservedTopic(next[0].Name); {
+			known.add(next[0])
+			next = topics.List(next[0].Name, 1)
 		}
 		if complete && topics.Complete() {
 			n.internal.Store(known)
