@@ -77,7 +77,8 @@ func TestCommandsReadImportedGaps(t *testing.T) {
 
 	require.Contains(t, output("topic copy orders --as copy --from 127.0.0.1:"+port), "6 records")
 	require.Equal(t, all, output("consume copy"))
-	require.NotContains(t, output("topic describe copy --json"), "import")
+	require.NotContains(t, output("topic describe copy --json"), "importing")
+	require.Equal(t, output("consume orders --format %o,"), output("consume copy --format %o,"))
 }
 
 func TestRestoreKeepsImport(t *testing.T) {

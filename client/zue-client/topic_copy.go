@@ -3,22 +3,26 @@ package main
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"fmt"
+	"strconv"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/client/internal/importer"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/units"
-	"github.com/zue-log/zue/net/wire"
 )
 
 // copyOptions are the flags of "topic copy".
 type copyOptions struct {
-	from, as   string
-	groups     bool
-	skipGroups []string
+	from, as     string
+	groups       bool
+	skipGroups   []string
+	allowExpired bool
 }
 
 func (a *app) copyTopicCommand() *cobra.Command {
@@ -27,11 +31,11 @@ func (a *app) copyTopicCommand() *cobra.Command {
 		Use:   "copy <name> --from <host:port>",
 		Short: "Copy a topic from another server",
 		Long: `copy creates the topic <name>, with the partitions, settings and records that it has now on another server.
-Records keep their partition, order, key, value, headers and timestamp. They get new offsets, from 0 on and
-without gaps, and their retention starts again. The copy ends before an open transaction, with a warning.
+Records keep their partition, offset, key, value, headers, timestamp and compression. As after an import, they
+expire by their timestamps. The copy ends before an open transaction, with a warning. It needs an administrator.
 
 With --groups, each consumer group continues in the copy at the record at which it would in the original. These
-groups must have no members in the cluster of the copy. Only an administrator sees all groups.`,
+groups must have no members in the cluster of the copy.`,
 		Example: `  zue-client topic copy orders --from 127.0.0.1:9100 --groups
   zue-client topic copy orders --from 127.0.0.1:9100 --as old-orders`,
 		Args: wantArgs("name"),
@@ -52,6 +56,7 @@ groups must have no members in the cluster of the copy. Only an administrator se
 	cmd.Flags().StringVar(&o.as, "as", "", "`name` of the copy (default the same)")
 	cmd.Flags().BoolVar(&o.groups, "groups", false, "also copy the offsets that consumer groups have committed")
 	cmd.Flags().StringArrayVar(&o.skipGroups, "skip-group", nil, "do not copy the offsets of this `group`; can be repeated")
+	cmd.Flags().BoolVar(&o.allowExpired, "allow-expired", false, "copy the topic even if its retention will remove records at once")
 	return cmd
 }
 
@@ -67,7 +72,7 @@ func (a *app) copyTopic(ctx context.Context, source, target server, name string,
 			return fmt.Errorf("nothing was copied: %w", err)
 		}
 	}
-	records, err := a.copyRecords(ctx, source, target, name, as, commits)
+	records, err := a.copyRecords(ctx, source, target, name, o, commits)
 	if err != nil {
 		return err
 	}
@@ -82,13 +87,13 @@ func (a *app) copyTopic(ctx context.Context, source, target server, name string,
 	}
 	return a.print(text, struct {
 		Topic   string   `json:"topic"`
-		Records uint64   `json:"records"`
+		Records int64    `json:"records"`
 		Groups  []string `json:"groups,omitempty"`
 	}{as, records, groups})
 }
 
-// copyRecords creates the topic as with the records of the topic name, and returns their number. It translates the commits.
-func (a *app) copyRecords(ctx context.Context, sourceServer, targetServer server, name, as string, commits []*commit) (records uint64, err error) {
+// copyRecords imports the topic name, and returns the number of its records. It moves the commits within the bounds of the copy.
+func (a *app) copyRecords(ctx context.Context, sourceServer, targetServer server, name string, o copyOptions, commits []*commit) (int64, error) {
 	source, err := a.dial(ctx, sourceServer, client.Options{NoRetry: true})
 	if err != nil {
 		return 0, err
@@ -99,104 +104,118 @@ func (a *app) copyRecords(ctx context.Context, sourceServer, targetServer server
 		return 0, err
 	}
 	defer target.Close()
-	limited := a.limit(ctx)
-	from, err := source.Topic(limited, name)
+	c := topicCopy{app: a, copyOptions: o, source: source, target: target}
+	c.as = cmp.Or(o.as, name)
+	if err := c.begin(a.limit(ctx), name); err != nil {
+		return 0, err
+	}
+	records, err := c.complete(ctx)
 	if err != nil {
-		return 0, err
+		return 0, c.abort(ctx, err)
 	}
-	usage, err := currentUsage(limited, source, from)
-	if err != nil {
-		return 0, err
+	for _, commit := range commits {
+		u := c.bounds[commit.Partition]
+		commit.At = min(max(commit.At, int64(u.First)), int64(u.End))
 	}
-	settings, err := from.Settings(limited)
-	if err != nil {
-		return 0, err
-	}
-	own, later := copiedSettings(settings)
-	if err := a.dropTieringWithoutBucket(limited, target, own); err != nil {
-		return 0, err
-	}
-	if err := target.CreateTopicsWith(limited, len(usage), own, as); err != nil {
-		return 0, err
-	}
-	byPartition := map[int32][]*commit{}
-	for _, c := range commits {
-		byPartition[c.Partition] = append(byPartition[c.Partition], c)
-	}
-	to, err := target.Topic(limited, as)
-	for i := 0; err == nil && i < len(usage); i++ {
-		var n uint64
-		n, err = a.copyPartition(ctx, from.Partitions()[i], to.Partitions()[i], usage[i].End, byPartition[int32(i)])
-		records += n
-	}
-	if err == nil {
-		err = target.AlterTopics(a.limit(ctx), later, as)
-	}
-	if err != nil {
-		return 0, fmt.Errorf("the copy is incomplete: delete the new topic %s, and run the command again: %w", as, err)
-	}
-	for _, line := range withheldOffsets(usage) {
+	for _, line := range withheldOffsets(c.bounds) {
 		a.warn("%s: the copy lacks them", line)
 	}
 	return records, nil
 }
 
-// copiedSettings returns the settings with which a copy is created, and the changes for when it has its records. The copy has
-// other batches than the original, its records keep their timestamps, and they may be older than the rules of the original.
-func copiedSettings(original []wire.Setting) (first, later client.Settings) {
-	first, later = client.Settings{}, client.Settings{}
-	for _, s := range original {
-		if s.Own {
-			first[s.Name] = cmp.Or(s.Value, " ") // an empty list; "" would mean the default
-		}
-	}
-	const forever = "9223372036854775807"
-	for name, lenient := range map[string]string{
-		"max.message.bytes": "", "max.decompressed.message.bytes": "", "cleanup.policy": " ",
-		"message.timestamp.type": "", "message.timestamp.before.max.ms": "", "message.timestamp.after.max.ms": forever,
-	} {
-		first[name], later[name] = lenient, first[name]
-	}
-	return first, later
+// topicCopy is one run of "topic copy".
+type topicCopy struct {
+	*app
+	copyOptions
+	source, target *client.Client
+
+	original *client.Topic
+	bounds   []client.Usage // of the original's partitions when the copy began
 }
 
-// copyPartition appends the records before offset end to another partition, and returns their number. It translates the
-// commits in this partition.
-func (a *app) copyPartition(ctx context.Context, from, to *client.Partition, end uint64, commits []*commit) (records uint64, err error) {
-	p, err := to.Producer(client.ProducerOptions{Idempotent: true, Timeout: a.timeout})
+// begin creates the copy as a topic that is being imported, so that no other client can append to it.
+func (c *topicCopy) begin(ctx context.Context, name string) (err error) {
+	if c.original, err = c.source.Topic(ctx, name); err != nil {
+		return err
+	}
+	if c.bounds, err = currentUsage(ctx, c.source, c.original); err != nil {
+		return err
+	}
+	settings, err := c.original.Settings(ctx)
+	if err != nil {
+		return err
+	}
+	own := client.Settings{}
+	for _, s := range settings {
+		if s.Own {
+			own[s.Name] = cmp.Or(s.Value, " ") // an empty list; "" would mean the default
+		}
+	}
+	if err := c.dropTieringWithoutBucket(ctx, c.target, own); err != nil {
+		return err
+	}
+	// The source is unique, so that a retry cannot take the topic of another run for its own.
+	return c.target.BeginImport(ctx, c.as, "topic-copy/"+rand.Text(), len(c.bounds), own)
+}
+
+// complete copies the records, and finishes the import. It returns the number of records.
+func (c *topicCopy) complete(ctx context.Context) (records int64, err error) {
+	copied, err := c.target.Topic(c.limit(ctx), c.as)
 	if err != nil {
 		return 0, err
 	}
-	ctx, fail := context.WithCancelCause(ctx)
-	defer fail(nil)
-	var copied uint64 // before this offset, the new partition has no records of other clients
-	done := func(offset uint64, err error) {
+	if !c.allowExpired {
+		if err := c.checkRetention(ctx, copied); err != nil {
+			return 0, err
+		}
+	}
+	im := importer.New(importer.Options{Zue: c.target, Timeout: c.timeout})
+	from, to := c.original.Partitions(), copied.Partitions()
+	for i, bounds := range c.bounds {
+		if err := im.CopyPartition(ctx, from[i], to[i], bounds); err != nil {
+			return 0, err
+		}
+	}
+	return im.Progress().Records, c.target.FinishImports(c.limit(ctx), map[string]uint32{c.as: to[0].Number()})
+}
+
+// checkRetention returns an error if the copy would lose records at once. The original counts the age of a record from its append,
+// but an imported record also expires by its timestamp, which can be much older.
+func (c *topicCopy) checkRetention(ctx context.Context, copied *client.Topic) error {
+	settings, err := copied.Settings(c.limit(ctx))
+	if err != nil {
+		return err
+	}
+	values := client.Settings{}
+	for _, s := range settings {
+		values[s.Name] = s.Value
+	}
+	age, _ := strconv.ParseInt(values["retention.ms"], 10, 64) // the server has accepted it
+	if age < 0 || !strings.Contains(values["cleanup.policy"], "delete") {
+		return nil
+	}
+	oldest := time.UnixMilli(max(time.Now().UnixMilli()-age, 0))
+	for _, p := range c.original.Partitions() {
+		retained, err := p.OffsetForTime(c.limit(ctx), oldest)
 		if err != nil {
-			fail(err)
-		} else if offset == copied {
-			copied++
+			return err
+		}
+		first, err := p.OffsetForTime(c.limit(ctx), time.UnixMilli(0))
+		if err != nil {
+			return err
+		}
+		if first < retained {
+			return fmt.Errorf("the records of %s before offset %d have timestamps beyond the retention, so the copy would remove them: "+
+				"raise retention.ms of the original, or add --allow-expired", p, retained)
 		}
 	}
-	tail := from.Tail(0, client.TailOptions{To: []uint64{end}})
-	defer tail.Close()
-	for ; err == nil && tail.Next(ctx); records++ {
-		for _, c := range commits {
-			if int64(tail.Record().Offset) < c.At {
-				c.translated++
-			}
-		}
-		err = p.Send(ctx, tail.Record(), done)
+	return nil
+}
+
+// abort removes the incomplete copy after a failure, and returns the error to report.
+func (c *topicCopy) abort(ctx context.Context, cause error) error {
+	if c.target.AbortImports(c.limit(ctx), c.as) != nil {
+		return fmt.Errorf("the copy is incomplete: delete the new topic %s, and run the command again: %w", c.as, cause)
 	}
-	_ = p.Close() // it waits for the callbacks, and always succeeds
-	if err := cmp.Or(context.Cause(ctx), err, tail.Err()); err != nil {
-		return 0, err
-	}
-	for _, c := range commits {
-		if c.translated > copied {
-			c.translated = copied
-			a.warn("another client has appended to %s at offset %d: group %s continues there, and gets some records again",
-				to, copied, c.group)
-		}
-	}
-	return records, nil
+	return fmt.Errorf("nothing was copied: %w", cause)
 }

@@ -14,8 +14,6 @@ import (
 type commit struct {
 	group string
 	kadm.Offset
-	// translated is the offset in the copy, which has no gaps: the number of copied records that the group has consumed.
-	translated uint64
 }
 
 // groupsOf returns the groups of commits, which are sorted by group.
@@ -79,7 +77,7 @@ func (a *app) checkGroupsEmpty(ctx context.Context, s server, groups []string) e
 	return errors.Join(errs...)
 }
 
-// commitAll commits the translated offsets in a topic.
+// commitAll commits the offsets in a topic.
 func (a *app) commitAll(ctx context.Context, s server, topic string, commits []*commit) error {
 	c, err := a.dialKafka(a.limit(ctx), s)
 	if err != nil {
@@ -90,7 +88,7 @@ func (a *app) commitAll(ctx context.Context, s server, topic string, commits []*
 	for _, old := range commits {
 		offsets := byGroup[old.group]
 		// The leader epoch belongs to the other cluster.
-		offsets.Add(kadm.Offset{Topic: topic, Partition: old.Partition, At: int64(old.translated), LeaderEpoch: -1, Metadata: old.Metadata})
+		offsets.Add(kadm.Offset{Topic: topic, Partition: old.Partition, At: old.At, LeaderEpoch: -1, Metadata: old.Metadata})
 		byGroup[old.group] = offsets
 	}
 	for _, group := range groupsOf(commits) {

@@ -1,9 +1,7 @@
 package main
 
 import (
-	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -32,11 +30,11 @@ func TestCopyTopic(t *testing.T) {
 	from, err := source.Topic(ctx, "orders")
 	require.NoError(t, err)
 	want := []client.Record{
-		{Offset: 0, Timestamp: 5, Key: []byte("a"), Value: []byte("two\nlines\xff"), Headers: []batch.RecordHeader{{Key: []byte("h"), Value: []byte("v")}}},
-		{Offset: 1, Timestamp: 6, Key: []byte("deleted")},
-		{Offset: 2, Timestamp: 7, Value: make([]byte, 1<<20)},
+		{Offset: 1, Timestamp: 5, Key: []byte("a"), Value: []byte("two\nlines\xff"), Headers: []batch.RecordHeader{{Key: []byte("h"), Value: []byte("v")}}},
+		{Offset: 2, Timestamp: 6, Key: []byte("deleted")},
+		{Offset: 3, Timestamp: 7, Value: make([]byte, 1<<20)},
 	}
-	p, err := from.Partitions()[1].Producer(client.ProducerOptions{Idempotent: true})
+	p, err := from.Partitions()[1].Producer(client.ProducerOptions{Idempotent: true, Codec: batch.CodecZstd})
 	require.NoError(t, err)
 	for _, r := range append([]client.Record{{Value: []byte("trimmed")}}, want...) {
 		require.NoError(t, p.Send(ctx, r, nil))
@@ -59,7 +57,11 @@ func TestCopyTopic(t *testing.T) {
 	require.NoError(t, err)
 	ends, err := to.Barrier(ctx)
 	require.NoError(t, err)
-	require.Equal(t, []uint64{0, 3, 0}, ends)
+	require.Equal(t, []uint64{0, 4, 0}, ends)
+	usage, err := to.Usage(ctx)
+	require.NoError(t, err)
+	require.EqualValues(t, 1, usage[1].First)
+	require.Less(t, usage[1].Bytes, uint64(10_000), "the megabyte is still compressed")
 	tail := to.Tail(nil, client.TailOptions{To: ends})
 	defer tail.Close()
 	for _, record := range want {
@@ -98,7 +100,7 @@ func TestCopyTopicWithGroups(t *testing.T) {
 	trim.AddOffset("orders", 1, 2, -1)
 	_, err = source.DeleteRecords(ctx, trim)
 	require.NoError(t, err)
-	want := map[string][2]int64{"trimmed": {1, 0}, "first": {2, 0}, "aborted": {4, 1}, "middle": {6, 2}, "end": {8, 4}, "beyond": {99, 4}, "running": {2, 0}}
+	want := map[string][2]int64{"trimmed": {1, 2}, "first": {2, 2}, "aborted": {4, 4}, "middle": {6, 6}, "end": {8, 8}, "beyond": {99, 8}, "running": {2, 2}}
 	for group, at := range want {
 		var offsets kadm.Offsets
 		offsets.Add(kadm.Offset{Topic: "orders", Partition: 1, At: at[0], LeaderEpoch: 1, Metadata: group})
@@ -116,6 +118,7 @@ func TestCopyTopicWithGroups(t *testing.T) {
 	require.Equal(t, refused, runCommand(ctx, nil, args...))
 	require.Equal(t, ok("created topic copy with 4 records\ncopied the offsets of these groups: aborted, beyond, end, first, middle, trimmed\n"),
 		runCommand(ctx, nil, append(args, "--skip-group", "running")...))
+	require.Equal(t, ok("2,5,6,7,"), runOn(t, port)("", "consume copy --format %o,"))
 	delete(want, "running")
 	for group, at := range want {
 		offsets, err := target.FetchOffsets(ctx, group)
@@ -126,22 +129,19 @@ func TestCopyTopicWithGroups(t *testing.T) {
 	}
 }
 
-// A group must not skip a record that another client has appended to the new topic.
-func TestCopyAfterForeignRecord(t *testing.T) {
+// The original keeps a record with an old timestamp for its whole retention, but the copy would remove it at once.
+func TestCopyRefusesToExpireRecords(t *testing.T) {
 	t.Parallel()
-	dial := func(values ...string) *client.Partition {
-		port, _ := startServer(t, values...)
-		c, err := client.Dial(t.Context(), []string{"127.0.0.1:" + port}, client.Options{})
-		require.NoError(t, err)
-		t.Cleanup(func() { c.Close() })
-		return &c.Partition
-	}
-	var stderr strings.Builder
-	a, c := &app{timeout: time.Minute, stderr: &stderr}, &commit{group: "billing", Offset: kadm.Offset{At: 2}}
-	_, err := a.copyPartition(t.Context(), dial("a", "b", "c"), dial("foreign"), 3, []*commit{c})
-	require.NoError(t, err)
-	require.Zero(t, c.translated)
-	require.Contains(t, stderr.String(), "at offset 0: group billing continues there")
+	port, _ := startServer(t)
+	run := runOn(t, port)
+	require.Equal(t, exitOK, run("", "topic create orders -p 2 retention.ms=1h").code)
+	require.Equal(t, exitOK, run("new", "produce orders -p 0").code)
+	copyAs := "topic copy orders --from 127.0.0.1:" + port + " --as "
+	require.Equal(t, ok("created topic young with 1 record\n"), run("", copyAs+"young"))
+
+	require.Equal(t, exitOK, run(`{"value":"old","timestamp":5,"partition":1}`, "produce orders --json").code)
+	require.Contains(t, run("", copyAs+"old").stderr, "nothing was copied: the records of orders/1 before offset 1 have timestamps beyond")
+	require.Equal(t, ok("created topic old with 2 records\n"), run("", copyAs+"old --allow-expired"))
 }
 
 func TestCopyTieredTopicToServerWithoutBucket(t *testing.T) {

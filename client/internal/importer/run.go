@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -247,6 +248,9 @@ func (im *Importer) trim(ctx context.Context, p *partition) error {
 // appender gathers batches into requests to Zue.
 type appender struct {
 	*Importer
+	// soleWriter says that no other importer appends to the partitions, so that a request with an unknown outcome can be repeated.
+	soleWriter bool
+
 	batches []wire.ImportBatch
 	size    int
 	done    Progress // what the batches add to the progress, or take from the lag
@@ -307,6 +311,12 @@ func (a *appender) flush(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, a.o.Timeout)
 	defer cancel()
 	err := a.o.Zue.Import(ctx, a.batches...)
+	if a.soleWriter && errors.Is(err, client.ErrMaybeApplied) {
+		err = a.o.Zue.Import(ctx, a.batches...)
+		if refusedWith(err, wire.CodeOffsetMismatch) { // the first attempt has moved the end
+			err = nil
+		}
+	}
 	if refusedWith(err, wire.CodeOffsetMismatch) {
 		return errOvertaken
 	}

@@ -1,0 +1,89 @@
+package importer
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// CopyPartition imports the offsets within bounds from a partition of another Zue cluster. The partition to must be empty, and its topic
+// must be importing. Of the options, it needs only Zue and Timeout.
+func (im *Importer) CopyPartition(ctx context.Context, from, to *client.Partition, bounds client.Usage) error {
+	p := &partition{sourcePartition: &sourcePartition{start: int64(bounds.First), stable: int64(bounds.End)}, number: to.Number()}
+	for p.zueEnd < p.stable {
+		batches, next, err := fetchZue(ctx, from, p)
+		if err != nil {
+			return err
+		}
+		if err := im.appendCopied(ctx, p, batches, next); err != nil {
+			return err
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
+	defer cancel()
+	end, err := to.Barrier(ctx) // a repeated request may have been refused for an attempt that was never committed
+	if err != nil {
+		return err
+	}
+	if end != bounds.End {
+		return fmt.Errorf("%s ends at offset %d, but its original at %d", to, end, bounds.End)
+	}
+	if bounds.First > 0 {
+		_, err = to.Trim(ctx, bounds.First)
+	}
+	return err
+}
+
+// fetchZue returns the next batches that a copy needs, and the offset after them.
+func fetchZue(ctx context.Context, from *client.Partition, p *partition) (batches []batch.Framed, next int64, err error) {
+	f, err := from.Fetch(ctx, uint64(p.next()), client.FetchOptions{MaxBytes: laneBytes})
+	if err != nil {
+		return nil, 0, err
+	}
+	if int64(f.End) < p.stable {
+		return nil, 0, fmt.Errorf("the end of %s has moved back from offset %d to %d", from, p.stable, f.End)
+	}
+	raw, err := framedBatches(f)
+	if err != nil {
+		return nil, 0, err
+	}
+	batches, _, err = committedBatches(&fetched{RecordBatches: raw}, p.next())
+	if err != nil {
+		return nil, 0, fmt.Errorf("read %s: %w", from, err)
+	}
+	batches = slices.DeleteFunc(batches, func(b batch.Framed) bool { return int64(b.Offset) >= p.stable })
+	return batches, min(int64(f.Next()), p.stable), nil
+}
+
+// framedBatches returns fetched records as Kafka's batches. The first partition of the topic default can arrive as entries of the log.
+func framedBatches(f *client.Fetched) (raw []byte, err error) {
+	if wire.Format(f.Raw.Format) == wire.FormatBatches || len(f.Raw.Bytes) == 0 {
+		return f.Raw.Bytes, nil
+	}
+	for r, err := range f.Records() {
+		if err != nil {
+			return nil, err
+		}
+		body := batch.Append(nil, []batch.Record{r}, 0)
+		raw = append(batch.AppendFrame(raw, r.Offset, batch.Checksum(body), len(body)), body...)
+	}
+	return raw, nil
+}
+
+// appendCopied appends batches, and the gap from their end to next.
+func (im *Importer) appendCopied(ctx context.Context, p *partition, batches []batch.Framed, next int64) error {
+	a := appender{Importer: im, soleWriter: true}
+	for _, b := range batches {
+		if err := a.add(ctx, p, b); err != nil {
+			return err
+		}
+	}
+	if err := a.skipTo(ctx, p, next); err != nil {
+		return err
+	}
+	return a.flush(ctx)
+}
