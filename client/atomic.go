@@ -151,7 +151,8 @@ func (p *AtomicProducer) Complete(ctx context.Context) ([]Receipt, error) {
 		return nil, newOpError(a.request.subject, p.client.LeaderAddress(), outcome, cause(p.failed))
 	}
 	receipts, err := p.finish(ctx, a)
-	if p.failed = err; err == nil {
+	p.failed = err
+	if err == nil {
 		learnEnds(a.batches, receipts)
 		p.send(ctx)
 	}

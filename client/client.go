@@ -225,7 +225,8 @@ func do[T any](ctx context.Context, l *link, r *request, parse func([]byte) (T, 
 			}
 			return none, err
 		}
-		if soon := l.leave(cn, err); stop == nil {
+		soon := l.leave(cn, err)
+		if stop == nil {
 			stop = p.wait(ctx, l.client, soon)
 		}
 		if namedLeader(err) != "" {

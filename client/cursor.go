@@ -46,7 +46,8 @@ func (c *cursor) next(rec *Record) (bool, error) {
 	for c.err == nil && c.offset < c.limit {
 		if !c.inBatch {
 			ok, err := c.open()
-			if c.err = err; !ok || err != nil {
+			c.err = err
+			if !ok || err != nil {
 				break
 			}
 		}

@@ -51,7 +51,8 @@ func (o *Options) connect(ctx context.Context, address string) (net.Conn, error)
 
 func (o *Options) secure(conn net.Conn, address string) (net.Conn, error) {
 	if config := o.TLS.Clone(); config != nil {
-		if config.DynamicRecordSizingDisabled = true; config.ServerName == "" {
+		config.DynamicRecordSizingDisabled = true
+		if config.ServerName == "" {
 			config.ServerName, _, _ = net.SplitHostPort(address) // without a name, the handshake fails
 		}
 		c := tls.Client(conn, config)

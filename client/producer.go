@@ -234,7 +234,8 @@ func (p *Producer) enqueue(ctx context.Context, rec *Record, size int, single bo
 		signal(p.wake)
 	}
 	p.open.add(rec, size, done)
-	if p.open.single = single; single || p.open.bytes >= p.opts.MaxBytes {
+	p.open.single = single
+	if single || p.open.bytes >= p.opts.MaxBytes {
 		p.closeBatch()
 	}
 	return nil
@@ -551,7 +552,8 @@ func (p *Producer) release(b *outBatch) {
 	p.undelivered = slices.Delete(p.undelivered, 0, 1)
 	p.room.Release(p.roomFor(b.bytes))
 	flushers := b.flushers
-	if b.reset(p.opts.MaxBytes); len(p.spare) < 4*p.opts.MaxInFlight {
+	b.reset(p.opts.MaxBytes)
+	if len(p.spare) < 4*p.opts.MaxInFlight {
 		p.spare = append(p.spare, b)
 	}
 	p.mu.Unlock()

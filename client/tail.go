@@ -134,7 +134,8 @@ func (c *Client) tail(o TailOptions, positions ...position) *Tail {
 	o.Wait = cmp.Or(max(o.Wait, 0), defaultTailWait)
 	t := &Tail{client: c, link: c.borrow(), opts: o, indexes: map[uint32]int{}}
 	for i, p := range positions {
-		if p.to = math.MaxUint64; i < len(o.To) {
+		p.to = math.MaxUint64
+		if i < len(o.To) {
 			p.to = o.To[i]
 		}
 		t.add(p)

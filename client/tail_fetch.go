@@ -80,7 +80,8 @@ func (t *Tail) request(ctx context.Context, c *conn) error {
 		return err
 	}
 	if t.opts.To == nil {
-		if t.addNewPartitions(); t.err != nil {
+		t.addNewPartitions()
+		if t.err != nil {
 			return t.err
 		}
 	}

@@ -43,7 +43,8 @@ func (c *Client) listTopics(ctx context.Context, usage bool) iter.Seq2[wire.Topi
 				return
 			}
 			for _, t := range found.Topics {
-				if after = t.Name; len(t.Partitions) > 0 && !yield(t, nil) {
+				after = t.Name
+				if len(t.Partitions) > 0 && !yield(t, nil) {
 					return
 				}
 			}

@@ -119,7 +119,8 @@ func (e *entry) release() {
 	}
 	for i := range e.parts {
 		p := &e.parts[i]
-		if *p = (part{buffer: p.buffer}); cap(p.buffer) > maxKept/len(e.parts) {
+		*p = part{buffer: p.buffer}
+		if cap(p.buffer) > maxKept/len(e.parts) {
 			p.buffer = nil // otherwise each part would get a long buffer in time
 		}
 	}

@@ -91,7 +91,8 @@ func (n *Node) write(ctx context.Context) {
 		if next == nil && len(begun) > 0 && len(begun) < maxBegun {
 			select {
 			case write, ok := <-writes:
-				if next = write; !ok {
+				next = write
+				if !ok {
 					writes = nil
 				}
 				continue

@@ -277,7 +277,8 @@ func collect[T any](s *segment, dst []T, first, last uint64, maxBytes int, get f
 		}
 		next := pos + layout.EntrySize(h.BodyLen)
 		var e T
-		if err = layout.ErrShortEntry; next <= end {
+		err = layout.ErrShortEntry
+		if next <= end {
 			e, err = get(h, s.b[pos+layout.EntryHeaderSize:][:h.BodyLen:h.BodyLen])
 		}
 		if err != nil && h.Index == first {

@@ -122,7 +122,8 @@ func (x *sortedRows) find(partition uint32, offset uint64, limit int, disk *disk
 	load(block)
 	n, end := block*layout.BlockRows+x.block(block).search(partition, offset), 0
 	for i := max(n-1, 0) / layout.BlockRows; i < x.blocks(); i++ {
-		if load(i); !x.valid(i) {
+		load(i)
+		if !x.valid(i) {
 			return nil, layout.ErrPartitions
 		}
 		end = min((i+1)*layout.BlockRows, x.rows.count())

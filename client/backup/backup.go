@@ -105,7 +105,8 @@ func (c *counter) begin(total int64) {
 }
 
 func (c *counter) add(bytes int) {
-	if done := c.done.Add(int64(bytes)); c.report != nil {
+	done := c.done.Add(int64(bytes))
+	if c.report != nil {
 		c.report(done, c.total)
 	}
 }
@@ -196,7 +197,8 @@ func pathOf(b bucket.Bucket, base *repository.Base) string { return b.String() +
 func firstKept(bases []*repository.Base, keep int) int {
 	for i := len(bases) - 1; i > 0; i-- {
 		if bases[i].Err == nil {
-			if keep--; keep == 0 {
+			keep--
+			if keep == 0 {
 				return i
 			}
 		}

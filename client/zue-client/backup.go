@@ -146,7 +146,8 @@ func (a *app) archiveTo(ctx context.Context, from *client.Backup, path string, o
 	if err == nil {
 		err = f.Sync()
 	}
-	if failed := f.Close(); err == nil {
+	failed := f.Close()
+	if err == nil {
 		err = failed
 	}
 	if err == nil && a.login.user == "" {

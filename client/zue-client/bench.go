@@ -95,7 +95,8 @@ func newMeter() *meter { return &meter{times: hdrhistogram.New(1000, int64(10*ti
 // add records the result of an operation, and its latency since began.
 func (m *meter) add(began time.Time, err error) {
 	if err != nil {
-		if m.failed++; m.err == nil {
+		m.failed++
+		if m.err == nil {
 			m.err = err
 		}
 		return
@@ -173,7 +174,8 @@ func (a *app) bench(ctx context.Context, s server, b bench) error {
 	all := newMeter()
 	for _, m := range meters {
 		all.times.Merge(m.times)
-		if all.failed += m.failed; all.err == nil {
+		all.failed += m.failed
+		if all.err == nil {
 			all.err = m.err
 		}
 	}

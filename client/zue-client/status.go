@@ -48,7 +48,8 @@ func (a *app) status(ctx context.Context, s server, check bool) error {
 		return err
 	default:
 		warnings := sv.printableWarnings()
-		if healthy = len(warnings) == 0; a.json {
+		healthy = len(warnings) == 0
+		if a.json {
 			text = sv.json(warnings)
 		} else {
 			text = sv.text(warnings)

@@ -47,7 +47,8 @@ func (a *app) changeTopics(ctx context.Context, s server, t topicNames, doing, d
 		bytes.Add(uint64(b))
 	})
 	stopProgress()
-	if printErr := a.printChanged(fmt.Sprintf("%s %s\n", done, units.Count(changed, "topic")), done, changed, refused); err == nil {
+	printErr := a.printChanged(fmt.Sprintf("%s %s\n", done, units.Count(changed, "topic")), done, changed, refused)
+	if err == nil {
 		err = printErr
 	}
 	switch {

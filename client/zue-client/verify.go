@@ -162,7 +162,8 @@ func (a *app) search(ctx context.Context, v *verification) error {
 	var failed error
 	differ := func(offset uint64) []client.Place {
 		places, err := v.placesAt(a.limit(ctx), offset)
-		if failed = errors.Join(failed, err); err != nil || !slices.ContainsFunc(places, func(p client.Place) bool { return p != places[0] }) {
+		failed = errors.Join(failed, err)
+		if err != nil || !slices.ContainsFunc(places, func(p client.Place) bool { return p != places[0] }) {
 			return nil
 		}
 		return places

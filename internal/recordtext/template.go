@@ -47,7 +47,8 @@ func appendHeaders(dst []byte, r *Record) []byte {
 		if i > 0 {
 			dst = append(dst, ',')
 		}
-		if dst = append(dst, h.Key...); h.Value != nil {
+		dst = append(dst, h.Key...)
+		if h.Value != nil {
 			dst = append(append(dst, '='), h.Value...)
 		}
 	}
@@ -92,14 +93,16 @@ func Unescape(text string) (string, error) {
 	var out []byte
 	for {
 		plain, _, found := strings.Cut(text, `\`)
-		if out = append(out, plain...); !found {
+		out = append(out, plain...)
+		if !found {
 			return string(out), nil
 		}
 		r, multibyte, rest, err := strconv.UnquoteChar(text[len(plain):], 0)
 		if err != nil {
 			return "", fmt.Errorf(`%.2s is not an escape, such as \n, \t, \\ or \x00`, text[len(plain):])
 		}
-		if text = rest; multibyte {
+		text = rest
+		if multibyte {
 			out = append(out, string(r)...)
 		} else {
 			out = append(out, byte(r))

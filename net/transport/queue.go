@@ -52,7 +52,8 @@ func (q *queue) pop() {
 	f := q.front()
 	q.bytes -= f.size
 	*f = queued{}
-	if q.first++; q.first == len(q.frames) {
+	q.first++
+	if q.first == len(q.frames) {
 		q.frames, q.first = q.frames[:0], 0
 	}
 }

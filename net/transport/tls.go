@@ -73,7 +73,8 @@ func (s *socket) Read(b []byte) (n int, err error) {
 		return 0, os.ErrDeadlineExceeded // a tls.Conn can go on after it
 	default:
 		held := s.throttle.Release()
-		if n, err = s.Conn.Read(b); held {
+		n, err = s.Conn.Read(b)
+		if held {
 			_ = s.throttle.Acquire() // see TLSConn.Read
 		}
 		s.drained = n < len(b)
@@ -208,7 +209,8 @@ func (c *TLSConn) write(buffers *net.Buffers, send func([]byte) (int, error)) (n
 		for len(*buffers) > 0 && (c.ahead > 0 || len((*buffers)[0]) == 0) {
 			first := &(*buffers)[0]
 			skip := min(c.ahead, len(*first))
-			if *first, c.ahead, n = (*first)[skip:], c.ahead-skip, n+skip; len(*first) == 0 {
+			*first, c.ahead, n = (*first)[skip:], c.ahead-skip, n+skip
+			if len(*first) == 0 {
 				*buffers = (*buffers)[1:]
 			}
 		}

@@ -119,7 +119,8 @@ func (s partitions) commit(number uint32) {
 // setAdded changes whether an existing partition exists after all added entries.
 func (s partitions) setAdded(number uint32, exists bool) {
 	p := s.get(number, applied|pending)
-	if p.exists &^= added; exists {
+	p.exists &^= added
+	if exists {
 		p.exists |= added
 	}
 }

@@ -40,7 +40,8 @@ func (p *policies) policy(partition uint32) *Policy {
 // set sets the settings of a partition's topic.
 func (p *policies) set(partition uint32, s settings) {
 	if old := p.of[partition]; old != nil {
-		if old.partitions--; old.partitions == 0 {
+		old.partitions--
+		if old.partitions == 0 {
 			delete(p.distinct, old.settings)
 		}
 		delete(p.of, partition)

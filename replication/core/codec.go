@@ -222,7 +222,8 @@ func appendEntries(b []byte, entries []*pb.Entry, loaded []storage.Entry, term, 
 		}
 		if e.Index != nil {
 			first |= numberNext << entryIndex
-			if index++; *e.Index != index {
+			index++
+			if *e.Index != index {
 				first ^= (numberNext ^ numberGiven) << entryIndex
 				b = binary.AppendUvarint(b, *e.Index)
 			}

@@ -90,7 +90,8 @@ func (c *Core) stepRaft(m *pb.Message) error {
 			c.fail(fmt.Errorf("the leader's log has %w", err))
 			return nil
 		}
-		if c.processReady(); c.rn != nil && invalid == nil && c.needsCopy(&s, m.GetTerm()) {
+		c.processReady()
+		if c.rn != nil && invalid == nil && c.needsCopy(&s, m.GetTerm()) {
 			c.startCopy(&s)
 			return nil
 		}
@@ -287,7 +288,8 @@ func (c *Core) tickLeader() {
 	}
 	c.promote(learners)
 	c.dropStale()
-	if c.tickList(); c.err != nil || c.rn == nil || c.role != raft.StateLeader {
+	c.tickList()
+	if c.err != nil || c.rn == nil || c.role != raft.StateLeader {
 		return
 	}
 	if c.interim() {

@@ -175,7 +175,8 @@ func (c *Core) applyList(index uint64, body []byte) error {
 		return fmt.Errorf("list of nodes in entry %d: %w", index, ErrEntry)
 	}
 	c.raft.applied = index
-	if l.index = index; index <= c.st.list.index {
+	l.index = index
+	if index <= c.st.list.index {
 		return nil // after a restart, or a snapshot with a newer list
 	}
 	c.learnList(l)

@@ -19,7 +19,8 @@ func (r Reader) GlobalOffset(partition uint32, offset uint64) (global uint64, st
 		if len(objects) > 0 {
 			return r.tieredGlobalOffset(&objects[0], offset)
 		}
-		if global, stored, err = r.localGlobalOffset(partition, offset); r.isLocal(partition, offset) {
+		global, stored, err = r.localGlobalOffset(partition, offset)
+		if r.isLocal(partition, offset) {
 			return global, stored, err
 		}
 	}

@@ -25,7 +25,8 @@ type Run struct {
 func (r Reader) Merged(ranges []storage.PartitionRange, limit storage.Limit) (runs []Run, lease storage.Lease, err error) {
 	tiered := func(p storage.PartitionRange) bool { return !r.isLocal(p.Partition, p.Offset) }
 	if !slices.ContainsFunc(ranges, tiered) {
-		if runs, lease, err = r.localMerged(ranges, limit); !slices.ContainsFunc(ranges, tiered) {
+		runs, lease, err = r.localMerged(ranges, limit)
+		if !slices.ContainsFunc(ranges, tiered) {
 			return runs, lease, err
 		}
 		lease.Release()
@@ -99,7 +100,8 @@ func (r Reader) localMerged(ranges []storage.PartitionRange, limit storage.Limit
 		// Entries without a table come first in the log, so the other ranges must wait for them.
 		run := Run{Range: i}
 		run.Batches, run.Next, lease, err = r.Visible(nil, p.Partition, p.Offset, min(plain, p.End), limit)
-		if ranges[i].Failed = err != nil; run.Next == p.Offset {
+		ranges[i].Failed = err != nil
+		if run.Next == p.Offset {
 			return nil, lease, err
 		}
 		return []Run{run}, lease, err

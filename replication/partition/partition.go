@@ -342,7 +342,8 @@ func (s *timeSearch) first(from uint64, ms int64) (offset uint64, at int64, foun
 func (s *timeSearch) nextRange(from uint64, ms int64) (first, until uint64, err error) {
 	objects, err := s.objectsFrom(s.partition, from)
 	if len(objects) == 0 && err == nil {
-		if first, until, err = s.nextLocalRange(from, ms); !s.isLocal(s.partition, from) {
+		first, until, err = s.nextLocalRange(from, ms)
+		if !s.isLocal(s.partition, from) {
 			return from, from, nil
 		}
 		return first, until, err

@@ -140,7 +140,8 @@ func (r *rewriter) add(e *storage.Entry) error {
 	if err != nil {
 		return err
 	}
-	if r.at = after(e); r.w.Bytes() >= r.bytes {
+	r.at = after(e)
+	if r.w.Bytes() >= r.bytes {
 		return r.next()
 	}
 	return nil

@@ -232,7 +232,8 @@ func (s *Source) visit(item inspect.Item) (err error) {
 		s.progress(item)
 		return s.entry(&s.segments[now], &item.Entry)
 	case *inspect.FooterItem:
-		if seg := &s.segments[now]; item.Last.Index <= s.last {
+		seg := &s.segments[now]
+		if item.Last.Index <= s.last {
 			s.reach(item.Last.Index, item.Last.Offset)
 			seg.last, s.End = item.Last, item.Last
 			if seg.cleaned { // no entries after it are missing

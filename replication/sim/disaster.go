@@ -33,7 +33,8 @@ func (w *world) disaster() {
 	w.plan.disaster = 0
 	for _, n := range w.nodes {
 		n.oldCommit = math.MaxUint64
-		if n.off = true; n.core != nil {
+		n.off = true
+		if n.core != nil {
 			n.crash()
 		}
 	}

@@ -169,7 +169,8 @@ func (m importer) nextRequests(from *catalog.Catalog, t catalog.Topic) (requests
 		u, _ := from.Usage(number) // the leader refuses a wrong end
 		ends[i] = u.End
 	}
-	if i := m.rng.IntN(len(ends)); m.rng.IntN(12) == 0 {
+	i := m.rng.IntN(len(ends))
+	if m.rng.IntN(12) == 0 {
 		p := m.known(t.Partitions[i])
 		offset := min(p.someOffset(m.rng.IntN(len(p.records)/2+1)), ends[i])
 		p.trimmed = max(p.trimmed, offset)
@@ -216,7 +217,8 @@ func (m importer) send(requests []*core.Append) {
 		pending := len(requests)
 		for _, a := range requests {
 			n.append(a, func(*core.Append) {
-				if pending--; pending == 0 {
+				pending--
+				if pending == 0 {
 					m.checkOutcomes(n, requests)
 					answer(func() {
 						if a.Err != nil {

@@ -49,7 +49,8 @@ func (n *node) checkGaps() {
 		}
 		if unsaved && r.global < n.log.EndOffset() && !n.mayLack(r) {
 			_, lease, err := n.log.Read(r.global)
-			if lease.Release(); errors.Is(err, storage.ErrNoRecord) || errors.Is(err, storage.ErrOutOfRange) {
+			lease.Release()
+			if errors.Is(err, storage.ErrNoRecord) || errors.Is(err, storage.ErrOutOfRange) {
 				n.violated("node %d has saved entry %d as tiered, but lacks %v, whose object is in entry %d", n.id, topics.Tiered(), r, o.index)
 			}
 		}

@@ -121,10 +121,12 @@ func (n *node) inject(op vfs.Op, name string) error {
 	}
 	f := &n.fault
 	if f.countdown > 0 {
-		if f.countdown--; f.countdown == 0 {
+		f.countdown--
+		if f.countdown == 0 {
 			n.diskFailed = true
 			n.note("%d: disk fails at %s %s, power failure: %t", n.id, op, name, !f.once)
-			if f.powerOff = !f.once; f.once {
+			f.powerOff = !f.once
+			if f.once {
 				n.stats.DiskErrors++
 				return syscall.EIO
 			}
@@ -493,7 +495,8 @@ func (n *node) startWrites() {
 			return
 		}
 		n.unpaidSyncs += n.syncs - syncs
-		if n.started++; n.started == 1 {
+		n.started++
+		if n.started == 1 {
 			n.scheduleFinish()
 		}
 	}
@@ -630,7 +633,8 @@ func (n *node) flip() {
 		return
 	}
 	at := rng.Int64N(size)
-	if b := make([]byte, size); rng.IntN(2) == 0 { // near the end of the data
+	if rng.IntN(2) == 0 { // near the end of the data
+		b := make([]byte, size)
 		_, _ = f.ReadAt(b, 0)
 		used := len(bytes.TrimRight(b, "\x00"))
 		at = int64(max(0, used-1-rng.IntN(1000)))

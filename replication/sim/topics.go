@@ -536,7 +536,8 @@ func (n *node) checkRecords(p *partition, u catalog.Usage) (last map[string]stri
 			if record.aborted() {
 				continue
 			}
-			if last[record.key] = r.name; record.tombstone {
+			last[record.key] = r.name
+			if record.tombstone {
 				delete(last, record.key)
 			}
 		}

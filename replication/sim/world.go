@@ -166,7 +166,8 @@ func (w *world) runUntil(t time.Duration) {
 	for len(w.queue) > 0 && w.queue[0].at <= t {
 		e := w.queue[0]
 		w.queue, w.now = w.queue[1:], e.at
-		if w.count++; w.count > maxEvents {
+		w.count++
+		if w.count > maxEvents {
 			w.violated("the nodes exchange messages without end")
 		}
 		e.do()

@@ -7,6 +7,7 @@ import (
 	"go/token"
 	"go/types"
 	"io/fs"
+	"os"
 	"path"
 	"path/filepath"
 	"slices"
@@ -20,35 +21,49 @@ import (
 
 const (
 	module    = "github.com/zue-log/zue/"
-	layers    = "server/internal/"
 	maxFields = 20
 )
 
-// allowed has what each layer may import of this repository. A name without a slash is a layer. A name that ends in a slash
-// stands for a module or directory with all its packages.
-var allowed = map[string]string{
-	"fault":       "",
-	"limit":       "fault",
-	"auth":        "fault net/ replication/ storage/ internal/",
-	"assignor":    "",
-	"share":       "fault limit assignor replication/statelog storage/batch",
-	"groups":      "fault limit assignor share replication/statelog storage/batch",
-	"txn":         "fault limit groups replication/catalog replication/statelog storage/batch",
-	"cluster":     "fault auth net/ replication/ storage/",
-	"conn":        "fault limit auth net/ storage/batch",
-	"broker":      "fault limit auth cluster net/ replication/ storage/",
-	"coordinator": "fault limit auth assignor broker groups share txn net/wire replication/ storage/batch",
-	"native":      "fault limit auth broker conn coordinator net/wire storage/batch",
-	"kafka":       "fault limit auth assignor broker conn coordinator groups share txn net/scram net/wire storage/batch",
-	"web":         "fault limit auth broker conn coordinator share net/wire storage/batch internal/",
-	"local":       "server replication/conf replication/core", // not a layer: it runs several members
+// readAllowed returns the patterns of imports.txt for each package, with paths that are relative to the repository.
+func readAllowed(t *testing.T) map[string][]string {
+	text, err := os.ReadFile("imports.txt")
+	require.NoError(t, err)
+	allowed := map[string][]string{}
+	var dir string
+	for line := range strings.Lines(string(text)) {
+		names := strings.Fields(strings.Replace(line, ":", " ", 1))
+		if len(names) == 0 || line[0] == '#' {
+			continue
+		}
+		if line[0] == '[' {
+			dir = strings.Trim(names[0], "[]")
+			continue
+		}
+		for i, name := range names {
+			if name[0] == '.' {
+				names[i] = path.Join(dir, name)
+			}
+		}
+		allowed[names[0]] = append(allowed[names[0]], names[1:]...)
+	}
+	return allowed
+}
+
+func matches(patterns []string, pkg string) bool {
+	return slices.ContainsFunc(patterns, func(pattern string) bool {
+		dir, below := strings.CutSuffix(pattern, "...")
+		return pkg == pattern || below && strings.HasPrefix(pkg+"/", dir)
+	})
 }
 
 // eachFile parses the Go files in a directory and below it, without tests. It passes visit the file's package, such as "net/wire".
 func eachFile(t *testing.T, dir string, visit func(pkg string, f *ast.File, at func(ast.Node) token.Position)) {
 	const root = "../../"
 	files, count := token.NewFileSet(), 0
-	require.NoError(t, filepath.WalkDir(root+dir, func(name string, _ fs.DirEntry, err error) error {
+	require.NoError(t, filepath.WalkDir(root+dir, func(name string, entry fs.DirEntry, err error) error {
+		if err == nil && entry.IsDir() && name != root && strings.HasPrefix(entry.Name(), ".") {
+			return fs.SkipDir
+		}
 		if err != nil || !strings.HasSuffix(name, ".go") || strings.HasSuffix(name, "_test.go") {
 			return err
 		}
@@ -73,18 +88,27 @@ func importsOf(f *ast.File) (own []string) {
 	return own
 }
 
-func TestImportsOfLayers(t *testing.T) {
-	eachFile(t, layers, func(pkg string, f *ast.File, at func(ast.Node) token.Position) {
-		rules, known := allowed[strings.TrimPrefix(pkg, layers)]
-		assert.True(t, known, "%s has no rules", pkg)
-		rules += " internal/units" // it only formats numbers for messages
+func TestImports(t *testing.T) {
+	allowed := readAllowed(t)
+	seen := map[string]bool{}
+	eachFile(t, "", func(pkg string, f *ast.File, at func(ast.Node) token.Position) {
+		patterns, known := allowed[pkg]
+		if !known && !seen[pkg] {
+			t.Errorf("imports.txt has no line for %s", pkg)
+		}
+		seen[pkg] = true
+		if !matches([]string{"net/...", "replication/...", "storage/..."}, pkg) {
+			patterns = append(patterns, "internal/units")
+		}
 		for _, name := range importsOf(f) {
-			permits := func(rule string) bool {
-				return name == rule || name == layers+rule || strings.HasSuffix(rule, "/") && strings.HasPrefix(name+"/", rule)
+			if !matches(patterns, name) {
+				t.Errorf("%s: must not import %s", at(f).Filename, name)
 			}
-			assert.True(t, slices.ContainsFunc(strings.Fields(rules), permits), "%s: must not import %s", at(f).Filename, name)
 		}
 	})
+	for pkg := range allowed {
+		assert.True(t, seen[pkg], "imports.txt has a line for %s, which does not exist", pkg)
+	}
 }
 
 // The client imports only these directories, and so do they. So it never depends on the replication or the server.
@@ -100,19 +124,32 @@ func TestImportsOfClient(t *testing.T) {
 	}
 }
 
+// largeStructs has the structs that had more than maxFields when the limit was extended to the whole tree. Do not add any.
+var largeStructs = []string{
+	"client.conn", "client.Producer", "client.Tail",
+	"wire.Status",
+	"catalog.Catalog", "core.Append", "core.Config", "core.Core", "core.state", "core.Status", "cleaner.Cleaner",
+	"replication.Node", "rebuild.Source", "sim.Stats", "sim.node",
+	"inspect.dirWalk", "storage.Log", "storage.Metrics", "storage.segment",
+}
+
 func TestSizeOfStructs(t *testing.T) {
-	eachFile(t, "server", func(_ string, f *ast.File, at func(ast.Node) token.Position) {
-		for n := range ast.Preorder(f) {
-			if s, ok := n.(*ast.StructType); ok {
-				assert.LessOrEqual(t, s.Fields.NumFields(), maxFields, "%s: too many fields", at(s))
+	eachFile(t, "", func(_ string, f *ast.File, at func(ast.Node) token.Position) {
+		ast.Inspect(f, func(n ast.Node) bool {
+			switch n := n.(type) {
+			case *ast.TypeSpec:
+				return !slices.Contains(largeStructs, f.Name.Name+"."+n.Name.Name)
+			case *ast.StructType:
+				assert.LessOrEqual(t, n.Fields.NumFields(), maxFields, "%s: too many fields", at(n))
 			}
-		}
+			return true
+		})
 	})
 }
 
 // An if begins only with the statement whose result it tests.
 func TestIfHidesNoAssignment(t *testing.T) {
-	eachFile(t, "server", func(_ string, f *ast.File, at func(ast.Node) token.Position) {
+	eachFile(t, "", func(_ string, f *ast.File, at func(ast.Node) token.Position) {
 		for n := range ast.Preorder(f) {
 			s, ok := n.(*ast.IfStmt)
 			if !ok || s.Init == nil {

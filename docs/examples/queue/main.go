@@ -81,7 +81,8 @@ func main() {
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
-	if err := run(ctx, *node); ctx.Err() == nil {
+	err := run(ctx, *node)
+	if ctx.Err() == nil {
 		log.Fatal(err)
 	}
 }

@@ -118,7 +118,8 @@ func (u *Uploader) Tier(ctx context.Context) (more bool) {
 			return
 		}
 		again, err := do(ctx)
-		if u.report(ctx, work, err); err != nil {
+		u.report(ctx, work, err)
+		if err != nil {
 			t.retry[work] = u.o.Now() + u.o.Interval/retriesPerInterval
 		}
 		if err != nil && work == sweeping { // each attempt lists all objects
@@ -142,7 +143,8 @@ func (u *Uploader) describeTier() {
 	}
 	var oldest *time.Duration
 	for _, b := range t.backlogs {
-		if st.Backlog += b.bytes; b.due && (oldest == nil || b.dueSince < *oldest) {
+		st.Backlog += b.bytes
+		if b.due && (oldest == nil || b.dueSince < *oldest) {
 			oldest = new(b.dueSince)
 		}
 	}
@@ -235,7 +237,8 @@ func (u *Uploader) findDue(now int64) (due []*backlog, err error) {
 		if errors.Is(failed, catalog.ErrUnknown) {
 			continue
 		}
-		if backlogs[s.Partition], err = b, cmp.Or(err, failed); b.due && failed == nil {
+		backlogs[s.Partition], err = b, cmp.Or(err, failed)
+		if b.due && failed == nil {
 			due = append(due, b)
 		}
 	}

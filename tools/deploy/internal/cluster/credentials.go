@@ -114,7 +114,8 @@ func (c *Cluster) planCredentials() (err error) {
 	}
 	members := c.choose(func(n *node) bool { return deployed(n) && c.connected(n) })
 	for _, n := range c.choose(reachable) {
-		if n.wants = common; c.inv.TLS != "" {
+		n.wants = common
+		if c.inv.TLS != "" {
 			n.wants.tls = cmp.Or(n.Flags["tls"], tlsRequired)
 			if n.wants.cert, err = n.certificate(c.inv.TLS, common.ca); err != nil {
 				return fmt.Errorf("%v: %w", n, err)
@@ -135,7 +136,8 @@ func (c *Cluster) reloadCredentials(ctx context.Context) error {
 	var changed []*node
 	for _, n := range c.choose(deployed) {
 		next := n.wants
-		if next.tls = n.has.tls; n.wants.tls == tlsOff {
+		next.tls = n.has.tls
+		if n.wants.tls == tlsOff {
 			next.ca, next.cert = n.has.ca, n.has.cert
 		}
 		if conflict(n.has, next) != "" || next.hasShortSecret() && !bytes.Equal(next.secret, n.has.secret) {

@@ -70,7 +70,8 @@ func ParseInventory(path string, text []byte) (*Inventory, error) {
 		p.Line = n.number
 		p.node(n.words, common)
 	}
-	if p.Line = 0; len(nodes) == 0 {
+	p.Line = 0
+	if len(nodes) == 0 {
 		p.Fault("no nodes: add a line such as \"node 1 10.0.0.1:9000\"")
 	}
 	if p.inv.Secret == "" {
