@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -68,8 +69,7 @@ func (c *Client) AddNode(ctx context.Context, node uint16, address string) error
 // All errors are [*OpError]s. If a member is down or does not know the level, the cause is a *wire.Error of code
 // [wire.CodeChangeRefused].
 func (c *Client) RaiseLevel(ctx context.Context, level uint8) error {
-	r := newRequest(subject{op: OpRaiseLevel}, wire.RaiseLevelRequest{Level: level}, wire.TypeRaiseLevelResponse)
-	_, err := doChange(ctx, c.lead, r, wire.Parse[wire.RaiseLevelResponse])
+	_, err := callAs(ctx, c, subject{op: OpRaiseLevel}, api.RaiseLevel, api.FormatLevel{Level: level})
 	return err
 }
 

@@ -171,10 +171,10 @@ func preposition(op Op) string {
 	switch op {
 	case OpDial, OpAppend:
 		return " to "
-	case OpTransfer, OpRemove, OpAddNode, OpRaiseLevel, OpClaimBucket, OpCreateTopics, OpDeleteTopics, OpSetPartitions, OpAlterTopics, OpTrim, OpChangeUser:
-		return " via "
+	case OpRead, OpFetch, OpOffsetForTime, OpStatus, OpBarrier, OpProducerID, OpChain, OpTopics, OpUsers, OpBackup:
+		return " from "
 	}
-	return " from "
+	return " via "
 }
 
 func partitionPreposition(op Op) string {

@@ -21,8 +21,7 @@ import (
 // forgedUser returns a forwarded request that adds a user, and claims to be from a key.
 func forgedUser(t *testing.T) []byte {
 	change := wire.UserChangeRequest{Op: wire.UserAdd, Name: "thief", Credentials: scram.NewCredentials("password")}
-	argument := map[string]any{"Changes": []any{change}, "By": map[string]any{"Name": "@key"}}
-	request, err := json.Marshal(map[string]any{"operation": "change users", "argument": argument})
+	request, err := json.Marshal(map[string]any{"operation": "user.commit", "argument": []any{change}})
 	require.NoError(t, err)
 	return request
 }

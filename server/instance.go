@@ -226,14 +226,15 @@ func (in *instance) serve() {
 		o.test.tune(&parts)
 	}
 	in.broker = broker.New(parts)
-	in.groups = coordinator.New(in.broker, coordinator.Options{
+	in.groups = coordinator.New(in.broker, in.node, coordinator.Options{
 		OffsetsRetention: o.Server.OffsetsRetention, TransactionalIDRetention: o.Server.TransactionalIDRetention,
 		MaxTransactionTimeout: o.Server.MaxTransactionTimeout,
 	})
 	protocols := []conn.Protocol{in.peerProtocol()}
 	if !o.HTTP.Off {
 		in.web = web.New(web.Options{
-			Broker: in.broker, Groups: in.groups, Metrics: m.metrics, SentBytes: func() uint64 { return in.conns.Stats().SentBytes },
+			Operations: in.broker.Operations(),
+			Broker:     in.broker, Groups: in.groups, Metrics: m.metrics, SentBytes: func() uint64 { return in.conns.Stats().SentBytes },
 			Hosts: o.HTTP.Hosts, Origins: o.HTTP.Origins, ReadOnly: o.HTTP.ReadOnly, Pprof: o.HTTP.Pprof,
 		})
 		protocols = append(protocols, in.web.Protocol())

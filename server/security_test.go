@@ -325,7 +325,7 @@ func TestRights(t *testing.T) {
 	requireCode(t, wire.CodeForbidden, fetch(reader, wire.WholeLog).Error)
 	forbidden(reader, wire.ReadRequest{}, wire.ProducerRequest{}, wire.SnapshotRequest{}, wire.ChainRequest{}, wire.TransferRequest{},
 		wire.ClaimBucketRequest{},
-		wire.RemoveRequest{Nodes: []uint16{1}}, wire.RaiseLevelRequest{Level: 1}, wire.AddNodeRequest{Node: 2, Address: "127.0.0.1:1"},
+		wire.RemoveRequest{Nodes: []uint16{1}}, wire.CallRequest{Operation: "cluster.raise-level", Argument: []byte(`{"level":1}`)}, wire.AddNodeRequest{Node: 2, Address: "127.0.0.1:1"},
 		wire.TopicChangeRequest{Changes: []wire.TopicChange{{Op: wire.TopicOp(catalog.Delete), Name: "mine"}}},
 		wire.UserChangeRequest{Op: wire.UserGrant, Name: "reader", Grant: wire.Grant{Right: wire.RightAdmin, Pattern: "*"}},
 		wire.UserChangeRequest{Op: wire.UserPassword, Name: "root", Credentials: scram.NewCredentials("mine now")})

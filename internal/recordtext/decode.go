@@ -19,7 +19,36 @@ import (
 // of a surrogate pair, a repeated member, and a member that is unknown or in the wrong case. Its errors are predicates, such as
 // "is not UTF-8".
 func Decode(text []byte, object any) error {
-	err := json.Unmarshal(text, object, json.RejectUnknownMembers(true))
+	return describe(text, json.Unmarshal(text, object, json.RejectUnknownMembers(true)))
+}
+
+// DecodeWithIntegers is like [Decode], but accepts the notations of [Integer] for Go's own integer types, too.
+func DecodeWithIntegers(text []byte, object any) error {
+	return describe(text, json.Unmarshal(text, object, json.RejectUnknownMembers(true), anyNotation))
+}
+
+var anyNotation = json.WithUnmarshalers(json.JoinUnmarshalers(
+	integer[int](), integer[int32](), integer[int64](), integer[uint8](), integer[uint16](), integer[uint32](), integer[uint64](),
+))
+
+func integer[T any]() *json.Unmarshalers {
+	return json.UnmarshalFunc(func(text []byte, to *T) error {
+		if json.Unmarshal(text, to) == nil {
+			return nil
+		}
+		var n Integer
+		if err := n.UnmarshalJSON(text); err != nil {
+			return err
+		}
+		if json.Unmarshal(strconv.AppendInt(nil, int64(n), 10), to) != nil {
+			return fmt.Errorf("%d is out of range", n)
+		}
+		return nil
+	})
+}
+
+// describe rewords the error of decoding a text. For nil, it returns nil.
+func describe(text []byte, err error) error {
 	if err == nil {
 		return nil
 	}

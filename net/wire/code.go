@@ -65,6 +65,10 @@ const (
 	CodeInvalidUser Code = 0x1C
 	// CodeUnknownUser is for a change of a user or a grant that does not exist.
 	CodeUnknownUser Code = 0x1D
+	// CodeUnknownGroup is for a group or a transactional id that does not exist.
+	CodeUnknownGroup Code = 0x1E
+	// CodeGroupNotEmpty is for a change that is not possible while the group has members.
+	CodeGroupNotEmpty Code = 0x1F
 )
 
 var codeNames = map[Code]string{
@@ -95,6 +99,8 @@ var codeNames = map[Code]string{
 	CodeTLSRequired:        "tls_required",
 	CodeInvalidUser:        "invalid_user",
 	CodeUnknownUser:        "unknown_user",
+	CodeUnknownGroup:       "unknown_group",
+	CodeGroupNotEmpty:      "group_not_empty",
 }
 
 // String returns the name of the code, such as "invalid_offset", or "code 0x42" for an unknown code.
@@ -105,6 +111,20 @@ func (c Code) String() string {
 	return fmt.Sprintf("code 0x%02x", uint8(c))
 }
 
+// MarshalText implements encoding.TextMarshaler.
+func (c Code) MarshalText() ([]byte, error) { return []byte(c.String()), nil }
+
+// UnmarshalText implements encoding.TextUnmarshaler. The name of a later version's code becomes [CodeUnknown].
+func (c *Code) UnmarshalText(text []byte) error {
+	*c = CodeUnknown
+	for code, name := range codeNames {
+		if name == string(text) {
+			*c = code
+		}
+	}
+	return nil
+}
+
 // MaybeApplied reports whether an append that failed with this code may be in the log, now or later. If it returns
 // false, the append was surely not applied, and a retry cannot store the record twice. It returns true for unknown
 // codes.
@@ -113,7 +133,8 @@ func (c Code) MaybeApplied() bool {
 	case CodeInvalidOffset, CodeRecordNotFound, CodeSerialization, CodeInvalidMessage,
 		CodeLogFull, CodeUnknownLog, CodeOverloaded, CodeProducerFenced, CodeSequenceGap, CodeNotLeader, CodeOffsetMismatch,
 		CodeInsufficientISR, CodeChangeRefused, CodeUnknownTopic, CodeTopicExists, CodeInvalidTopic,
-		CodeUnauthenticated, CodeForbidden, CodeTLSRequired, CodeInvalidUser, CodeUnknownUser, CodeUnknownProducer:
+		CodeUnauthenticated, CodeForbidden, CodeTLSRequired, CodeInvalidUser, CodeUnknownUser, CodeUnknownProducer,
+		CodeUnknownGroup, CodeGroupNotEmpty:
 		return false
 	}
 	// This includes io_error: after a failed sync, a restarted server may find the record on its disk.

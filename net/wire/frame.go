@@ -143,10 +143,10 @@ const (
 	TypeUsersRequest Type = 0x56
 	// TypeUsersResponse marks a [UsersResponse].
 	TypeUsersResponse Type = 0x57
-	// TypeRaiseLevelRequest marks a [RaiseLevelRequest].
-	TypeRaiseLevelRequest Type = 0x58
-	// TypeRaiseLevelResponse marks a [RaiseLevelResponse].
-	TypeRaiseLevelResponse Type = 0x59
+	// TypeCallRequest marks a [CallRequest].
+	TypeCallRequest Type = 0x60
+	// TypeCallResponse marks a [CallResponse].
+	TypeCallResponse Type = 0x61
 	// TypeImportRequest marks an [ImportRequest].
 	TypeImportRequest Type = 0x5A
 	// TypeClaimBucketRequest marks a [ClaimBucketRequest].
@@ -214,8 +214,8 @@ var typeNames = map[Type]string{
 	TypeUserChangeResponse:     "user_change_response",
 	TypeUsersRequest:           "users_request",
 	TypeUsersResponse:          "users_response",
-	TypeRaiseLevelRequest:      "raise_level_request",
-	TypeRaiseLevelResponse:     "raise_level_response",
+	TypeCallRequest:            "call_request",
+	TypeCallResponse:           "call_response",
 	TypeClaimBucketRequest:     "claim_bucket_request",
 	TypeClaimBucketResponse:    "claim_bucket_response",
 	TypeImportRequest:          "import_request",

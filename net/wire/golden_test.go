@@ -102,15 +102,15 @@ var golden = map[string]any{
 	"peer_proof_open":     PeerProof{Proof: []byte{}},
 	"peer_welcome":        PeerWelcome{},
 
-	"transfer_request":     TransferRequest{Node: 2},
-	"transfer_response":    TransferResponse{Node: 2},
-	"chain_request":        ChainRequest{Offset: 5},
-	"chain_response":       ChainResponse{Index: 4, Term: 2, First: 3, Next: 7, Chain: 0x0123456789abcdef},
-	"remove_request":       RemoveRequest{Nodes: []uint16{3, 4}},
-	"remove_response":      RemoveResponse{},
-	"add_node_request":     AddNodeRequest{Node: 4, Address: "10.0.0.4:9001", Leader: "10.0.0.1:9001"},
-	"raise_level_request":  RaiseLevelRequest{Level: 2},
-	"raise_level_response": RaiseLevelResponse{},
+	"transfer_request":  TransferRequest{Node: 2},
+	"transfer_response": TransferResponse{Node: 2},
+	"chain_request":     ChainRequest{Offset: 5},
+	"chain_response":    ChainResponse{Index: 4, Term: 2, First: 3, Next: 7, Chain: 0x0123456789abcdef},
+	"remove_request":    RemoveRequest{Nodes: []uint16{3, 4}},
+	"remove_response":   RemoveResponse{},
+	"add_node_request":  AddNodeRequest{Node: 4, Address: "10.0.0.4:9001", Leader: "10.0.0.1:9001"},
+	"call_request":      CallRequest{Operation: "node.chain", Argument: []byte(`{"offset":5}`)},
+	"call_response":     CallResponse{Result: []byte("{}")},
 
 	"claim_bucket_request":  ClaimBucketRequest{AcceptLoss: true},
 	"claim_bucket_response": ClaimBucketResponse{},
@@ -259,10 +259,10 @@ func parse(f Frame) (any, error) {
 		return Parse[ClaimBucketRequest](f.Payload)
 	case TypeClaimBucketResponse:
 		return Parse[ClaimBucketResponse](f.Payload)
-	case TypeRaiseLevelRequest:
-		return Parse[RaiseLevelRequest](f.Payload)
-	case TypeRaiseLevelResponse:
-		return Parse[RaiseLevelResponse](f.Payload)
+	case TypeCallRequest:
+		return Parse[CallRequest](f.Payload)
+	case TypeCallResponse:
+		return Parse[CallResponse](f.Payload)
 	case TypeAddNodeRequest:
 		return Parse[AddNodeRequest](f.Payload)
 	case TypeAddNodeResponse:

@@ -172,12 +172,13 @@ func (c *codec) message(m any) {
 		c.text(&m.Leader, "leader's address", MaxAddress)
 	case *AddNodeResponse:
 		c.t = TypeAddNodeResponse
-	case *RaiseLevelRequest:
-		c.t = TypeRaiseLevelRequest
-		c.log(&m.Log)
-		c.uint8(&m.Level, "level")
-	case *RaiseLevelResponse:
-		c.t = TypeRaiseLevelResponse
+	case *CallRequest:
+		c.t = TypeCallRequest
+		c.text(&m.Operation, "operation", MaxName)
+		c.bytes(&m.Argument, "argument", MaxCallJSON, false)
+	case *CallResponse:
+		c.t = TypeCallResponse
+		c.bytes(&m.Result, "result", MaxCallJSON, false)
 	case *ClaimBucketRequest:
 		c.t = TypeClaimBucketRequest
 		c.log(&m.Log)

@@ -27,7 +27,8 @@ const (
 // allowed has what each layer may import of this repository. A name without a slash is a layer. A name that ends in a slash
 // stands for a module or directory with all its packages.
 var allowed = map[string]string{
-	"fault":       "",
+	"fault":       "net/wire",
+	"argument":    "fault internal/recordtext",
 	"limit":       "fault",
 	"auth":        "fault net/ replication/ storage/ internal/",
 	"assignor":    "",
@@ -36,11 +37,11 @@ var allowed = map[string]string{
 	"txn":         "fault limit groups replication/catalog replication/statelog storage/batch",
 	"cluster":     "fault auth net/ replication/ storage/",
 	"conn":        "fault limit auth net/ storage/batch",
-	"broker":      "fault limit auth cluster net/ replication/ storage/",
-	"coordinator": "fault limit auth assignor broker groups share txn net/wire replication/ storage/batch",
-	"native":      "fault limit auth broker conn coordinator net/wire storage/batch",
-	"kafka":       "fault limit auth assignor broker conn coordinator groups share txn net/scram net/wire storage/batch",
-	"web":         "fault limit auth broker conn coordinator share net/wire storage/batch internal/",
+	"broker":      "fault limit argument auth cluster internal/health net/ replication/ storage/",
+	"coordinator": "fault limit auth assignor broker groups share txn net/api net/wire replication/ storage/batch",
+	"native":      "fault limit auth broker conn coordinator net/api net/wire storage/batch",
+	"kafka":       "fault limit auth assignor broker conn coordinator groups share txn net/scram net/api net/wire storage/batch",
+	"web":         "fault limit argument auth broker conn coordinator share net/api net/wire storage/batch internal/",
 	"local":       "server replication/conf replication/core", // not a layer: it runs several members
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
@@ -43,22 +44,21 @@ func (c *Caller) AllUsers() ([]*auth.User, error) {
 // maxUserChanges is the number of changes of users that one request can make, as in Kafka.
 const maxUserChanges = 10_000
 
-// userChanges is the argument of changeUsers.
-type userChanges struct {
-	Changes []wire.UserChangeRequest
-	By      auth.Identity
-	Origin  Origin
-}
+// author returns the identity that makes a change of users. The server itself counts as a key.
+func (c *Caller) author() *auth.Identity { return cmp.Or(c.id, &auth.Identity{Name: "@server"}) }
 
-// changeUsers leaves the permissions to [auth.Store.Change], which checks them in the table that it changes.
-var changeUsers = onLeader("change users", nil, func(b *Broker, request userChanges) (done struct{}, err error) {
+var commitUsers = api.Op[[]wire.UserChangeRequest, api.None]{Name: "user.commit", OnLeader: true}
+
+// commitUsers leaves the permissions to [auth.Store.Change], which checks them in the table that it changes.
+func (c *Caller) commitUsers(changes []wire.UserChangeRequest) (done api.None, err error) {
+	b := c.broker
 	// The leader checks this, because any host can pose as a node without a secret.
 	if err := b.Keys.CheckStrong(); err != nil && !b.Cluster.Alone() {
 		return done, err
 	}
-	err = b.Users.Change(b.Limits.Aborted, request.Changes, request.By)
-	for _, m := range request.Changes {
-		b.LogChange(request.Origin, err, userEvents[m.Op], userAttrs(m)...)
+	err = b.Users.Change(b.Limits.Aborted, changes, *c.author())
+	for _, m := range changes {
+		b.LogChange(c.Origin(), err, userEvents[m.Op], userAttrs(m)...)
 	}
 	switch {
 	case errors.Is(err, storage.ErrNotAtEnd):
@@ -68,12 +68,12 @@ var changeUsers = onLeader("change users", nil, func(b *Broker, request userChan
 	}
 	_, _ = b.Users.Table(b.Limits.Stopping, auth.CatchUpWait) // writes the file that requires logins
 	return done, b.syncNow()                                  // or a crash could bring back a revoked right
-})
+}
 
 // ChangeUsers makes all changes, or none. [auth.Rights.CheckChange] has the rights that they need. Any node may be asked, and has
 // the changes afterwards.
 func (c *Caller) ChangeUsers(changes ...wire.UserChangeRequest) error {
-	b, by := c.broker, cmp.Or(c.id, &auth.Identity{Name: "@server"}) // the server itself counts as a key
+	b, by := c.broker, c.author()
 	for _, m := range changes {
 		if err := cmp.Or(c.CheckChange(m, by), auth.Validate(m)); err != nil { // JSON would alter invalid text
 			return err
@@ -90,7 +90,7 @@ func (c *Caller) ChangeUsers(changes ...wire.UserChangeRequest) error {
 		return err
 	}
 	defer leave()
-	_, forwarded, err := changeUsers(c, userChanges{changes, by.Author(), c.Origin()})
+	_, forwarded, err := attempt(c, commitUsers, changes)
 	if err != nil {
 		return err
 	}
@@ -172,11 +172,10 @@ func (c *Caller) ClaimBucket(m wire.ClaimBucketRequest) (wire.ClaimBucketRespons
 	return wire.ClaimBucketResponse{}, err
 }
 
-// RaiseLevel raises the cluster's format level.
-func (c *Caller) RaiseLevel(m wire.RaiseLevelRequest) (wire.RaiseLevelResponse, error) {
+func (c *Caller) raiseLevel(m api.FormatLevel) (api.None, error) {
 	err := c.changeCluster(func(ctx context.Context) error { return c.broker.Node.RaiseLevel(ctx, catalog.Level(m.Level)) })
 	c.broker.LogChange(c.Origin(), err, "format level raised", "format_level", m.Level)
-	return wire.RaiseLevelResponse{}, err
+	return api.None{}, err
 }
 
 // Chain describes the entry with the record at a global offset, in the log of this node. It is for administrators.

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/catalog"
@@ -327,14 +328,17 @@ func (c *Caller) AppendRun(r *Run, a *Append) {
 	r.bytes = 0
 }
 
-// newProducerID creates a producer id. The id follows from the index of a new control entry.
-var newProducerID = onLeader("producer id", nil, func(b *Broker, _ struct{}) (int64, error) {
+var newProducerID = api.Op[api.None, int64]{Name: "producer.id", OnLeader: true}
+
+// createProducerID creates a producer id. The id follows from the index of a new control entry.
+func (c *Caller) createProducerID(api.None) (int64, error) {
+	b := c.broker
 	a := core.NewProducerID()
 	if err := b.Node.Append(b.Limits.Aborted, a); err != nil {
 		return 0, err
 	}
 	return b.catalog.ProducerID(a.Index), b.syncNow() // or another producer could get the same id after a crash
-})
+}
 
 // NewProducerID returns an id for an idempotent producer, if the caller may append to some topic. Only the caller's user can
 // use the id.
@@ -347,6 +351,6 @@ func (c *Caller) NewProducerID() (int64, error) {
 
 // NewProducerID is like [Caller.NewProducerID], but checks no rights.
 func (b *Broker) NewProducerID(c *Caller) (int64, error) {
-	id, _, err := newProducerID(c, struct{}{})
+	id, _, err := attempt(c, newProducerID, struct{}{})
 	return c.sender().Claim(id), err
 }

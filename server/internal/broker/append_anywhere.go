@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/storage/batch"
@@ -25,7 +26,7 @@ func (c *Caller) AppendAndWait(batches []Batch) error {
 		if c.Leads() {
 			outcome, err = c.appendHere(batches)
 		} else {
-			outcome, _, err = appendOnLeader(c, batches)
+			outcome, _, err = attempt(c, forwardAppend, batches)
 		}
 		return err
 	})
@@ -94,11 +95,16 @@ type appendOutcome struct {
 	NotAtEnd bool
 }
 
-var appendOnLeader = onLeader("append", (*Caller).resolveBatches, func(b *Broker, batches forwardedBatches) (appendOutcome, error) {
-	system := b.System()
+var forwardAppend = api.Op[forwardedBatches, appendOutcome]{Name: "append", OnLeader: true}
+
+func (c *Caller) appendForwarded(batches forwardedBatches) (appendOutcome, error) {
+	if err := c.resolveBatches(batches); err != nil {
+		return appendOutcome{}, err
+	}
+	system := c.broker.System()
 	defer system.Meter.Close()
 	return system.appendHere(batches)
-})
+}
 
 // appendHere appends on this node, and leaves the batches unchanged for another attempt.
 func (c *Caller) appendHere(batches []Batch) (outcome appendOutcome, err error) {

@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/catalog"
@@ -55,8 +56,8 @@ type Broker struct {
 	catalog    *catalog.Catalog
 	partitions partition.Reader // with ReadUncommitted
 	names      topicNames
-	deadlines  *deadlines // of long polls
-	delegated  map[string]operation
+	deadlines  *deadlines            // of long polls
+	operations map[string]*Operation // see Handle
 
 	badPlaces   atomic.Int64 // places in segment files that the last scrub has found; at least 1 if a reader has found one since
 	backups     atomic.Int64
@@ -71,8 +72,14 @@ type Broker struct {
 
 // New returns a broker, and starts its goroutines. The caller must call Wait.
 func New(o Options) *Broker {
-	b := &Broker{Options: o, catalog: o.Node.Catalog(), deadlines: newDeadlines(o.Limits.Stopping), delegated: map[string]operation{}}
+	b := &Broker{Options: o, catalog: o.Node.Catalog(), deadlines: newDeadlines(o.Limits.Stopping), operations: map[string]*Operation{}}
 	b.partitions = o.Node.Partitions().With(partition.ReadUncommitted)
+	Handle(b, forwardAppend, (*Caller).appendForwarded)
+	Handle(b, newProducerID, (*Caller).createProducerID)
+	Handle(b, describeQuorum, (*Caller).describeQuorum)
+	Handle(b, commitTopics, (*Caller).commitTopics)
+	Handle(b, commitUsers, (*Caller).commitUsers)
+	Handle(b, api.RaiseLevel, (*Caller).raiseLevel)
 	b.tasks.Go(b.logOutages)
 	if o.ScrubInterval > 0 {
 		b.tasks.Go(b.scrubRegularly)
@@ -90,10 +97,12 @@ type Caller struct {
 	auth.Rights
 	// Meter pays for the request.
 	Meter *limit.Meter
+	// External says that the client has come through the external listener, so an operation must name external addresses.
+	External bool
 
 	broker   *Broker
 	id       *auth.Identity   // nil: Rights never change
-	origin   *Origin          // nil, unless another node has delegated the request
+	origin   *Origin          // nil, unless another node has forwarded the request
 	defaults *settingDefaults // nil until the request needs them
 	caughtUp bool             // a barrier has succeeded
 	repaired bool             // the request has waited for a repair, and does not wait again

@@ -5,6 +5,7 @@ import (
 	"path/filepath"
 	"sync"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -96,18 +97,21 @@ type Quorum struct {
 	Committed, End uint64
 }
 
-var describeQuorum = onLeader("describe quorum", nil, func(b *Broker, _ struct{}) (Quorum, error) {
+var describeQuorum = api.Op[api.None, Quorum]{Name: "cluster.quorum", OnLeader: true}
+
+func (c *Caller) describeQuorum(api.None) (Quorum, error) {
+	b := c.broker
 	var st wire.Status
 	committed := b.Log.EndOffset()
 	b.Cluster.Describe(&st, b.Sync)
 	return Quorum{*st.Cluster, committed, max(st.EndOffset, committed)}, nil
-})
+}
 
 // Quorum asks the leader for the state of all members. It needs the right describe on the cluster.
 func (c *Caller) Quorum() (Quorum, error) {
 	if err := c.CheckCluster(wire.RightDescribe); err != nil {
 		return Quorum{}, err
 	}
-	q, _, err := describeQuorum(c, struct{}{})
+	q, _, err := attempt(c, describeQuorum, struct{}{})
 	return q, err
 }

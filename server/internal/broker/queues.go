@@ -29,8 +29,8 @@ func (b *Broker) KeepTopics() (release func()) {
 	return b.deleting.RUnlock
 }
 
-// Delegated reports whether another node has passed the request to this one.
-func (c *Caller) Delegated() bool { return c.origin != nil }
+// Forwarded reports whether another node has passed the request to this one.
+func (c *Caller) Forwarded() bool { return c.origin != nil }
 
 // Span selects the batches of a partition that have offsets from From to End, without End.
 type Span struct {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
@@ -290,8 +291,7 @@ func (c *Caller) changeWithinLimits(request topicChanges) (refused []*fault.Erro
 		limits.Reached.Partitions.Add()
 		return nil, errPartitionRate
 	}
-	request.Origin = c.Origin()
-	refused, forwarded, err := changeTopics(c, request)
+	refused, forwarded, err := attempt(c, commitTopics, request)
 	if err == nil && len(refused) != len(request.Changes) {
 		err = fault.New(fault.IO, "the leader has answered %d of %s", len(refused), units.Count(len(request.Changes), "change"))
 	}
@@ -309,14 +309,13 @@ func (c *Caller) changeWithinLimits(request topicChanges) (refused []*fault.Erro
 	return refused, nil
 }
 
-// topicChanges is the argument of changeTopics.
+// topicChanges is the argument of commitTopics.
 type topicChanges struct {
 	Changes               []catalog.Change
 	DryRun, Administrator bool
-	Origin                Origin
 }
 
-// authorizeChanges checks the permissions for changes that a follower has forwarded.
+// authorizeChanges checks the permissions on the leader, because a follower may have outdated users.
 func authorizeChanges(c *Caller, request topicChanges) error {
 	for _, ch := range request.Changes {
 		op := wire.TopicOp(ch.Op)
@@ -333,8 +332,14 @@ func authorizeChanges(c *Caller, request topicChanges) error {
 	return nil
 }
 
-// changeTopics returns nil or a fault for each change.
-var changeTopics = onLeader("change topics", authorizeChanges, func(b *Broker, request topicChanges) (refused []*fault.Error, err error) {
+var commitTopics = api.Op[topicChanges, []*fault.Error]{Name: "topic.commit", OnLeader: true}
+
+// commitTopics returns nil or a fault for each change.
+func (c *Caller) commitTopics(request topicChanges) (refused []*fault.Error, err error) {
+	if err := authorizeChanges(c, request); err != nil {
+		return nil, err
+	}
+	b := c.broker
 	grows := slices.ContainsFunc(request.Changes, func(ch catalog.Change) bool { return ch.Partitions > 0 })
 	if !request.Administrator || request.DryRun && grows { // the node itself refuses new partitions
 		if err := b.checkRoom(); err != nil {
@@ -343,7 +348,7 @@ var changeTopics = onLeader("change topics", authorizeChanges, func(b *Broker, r
 	}
 	var errs []error
 	if !request.DryRun {
-		errs, err = b.appendChanges(request.Origin, request.Changes)
+		errs, err = b.appendChanges(c.Origin(), request.Changes)
 	} else if _, err = b.barrier(b.Limits.Stopping); err == nil {
 		errs = b.catalog.Check(request.Changes)
 	}
@@ -357,7 +362,7 @@ var changeTopics = onLeader("change topics", authorizeChanges, func(b *Broker, r
 		}
 	}
 	return refused, err
-})
+}
 
 // appendChanges is like [replication.Node.ChangeTopics], and logs the changes.
 func (b *Broker) appendChanges(origin Origin, changes []catalog.Change) (refused []error, err error) {

@@ -28,7 +28,7 @@ func (c *Coordinator) ConsumerHeartbeat(caller *broker.Caller, group string, r *
 	if err := checkHeartbeat(caller, group, r); err != nil {
 		return a, err
 	}
-	r.Owner, r.User, r.TopicsVersion = caller.Meter.Owner(), caller.User().Name, c.broker.Node.Catalog().TopicsVersion()
+	r.Owner, r.User, r.TopicsVersion = caller.Meter.Owner(), caller.User().Name, c.node.Catalog().TopicsVersion()
 	r.CheckTopic = func(name string) error { return caller.CheckTopic(wire.RightDescribe, name) }
 	leaves := r.Epoch < groups.JoinEpoch
 	// Each step asks this under the machine's lock, so no newer heartbeat can come between the check and the step.

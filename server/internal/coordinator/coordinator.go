@@ -5,11 +5,13 @@ package coordinator
 import (
 	"cmp"
 	"errors"
+	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -36,15 +38,15 @@ type Options struct {
 
 // Coordinator coordinates all groups and transactions while its node leads. Its methods may be called concurrently.
 type Coordinator struct {
-	broker        *broker.Broker
-	runner        *statelog.Runner[*txn.Machine]
-	options       Options
-	tasks         sync.WaitGroup
-	measuring     sync.Mutex // held while the offsets of all groups are copied, one group at a time
-	history       lagHistory
-	overview      overview
-	configuration configuration
-	queues        queueRequests
+	broker    *broker.Broker
+	node      *replication.Node
+	limits    *limit.Limits
+	logger    *slog.Logger
+	runner    *statelog.Runner[*txn.Machine]
+	options   Options
+	tasks     sync.WaitGroup
+	measuring sync.Mutex // held while the offsets of all groups are copied, one group at a time
+	history   lagHistory
 
 	failingLetters atomic.Int64 // number of groups
 	drops          *dropReport
@@ -56,22 +58,12 @@ type Coordinator struct {
 }
 
 // New starts a coordinator. The caller must call Wait.
-func New(b *broker.Broker, o Options) *Coordinator {
-	c := &Coordinator{broker: b, options: o, drops: newDropReport()}
-	c.runner = statelog.StartRunner(b.Limits.Stopping, b.Node, wire.OffsetsTopic, c.newMachine, b.Logger)
-	c.overview = overview{
-		list: broker.Delegate(b, "list groups", c.listGroups), describe: broker.Delegate(b, "describe group", c.describeGroup),
-		reset: broker.Delegate(b, "reset group", c.resetGroup),
-	}
-	c.configuration = configuration{
-		settings: broker.Delegate(b, "settings of a group", c.settings), configure: broker.Delegate(b, "alter group", c.configure),
-		configured: broker.Delegate(b, "groups with settings", c.configured),
-	}
-	c.queues = queueRequests{
-		receive: broker.Delegate(b, "receive", c.receive), acknowledge: broker.Delegate(b, "acknowledge", c.acknowledge),
-		failed: broker.Delegate(b, "failed jobs", c.listFailedJobs), redrive: broker.Delegate(b, "redrive", c.redrive),
-		forget: broker.Delegate(b, "forget jobs", c.forgetJobs),
-	}
+func New(b *broker.Broker, node *replication.Node, o Options) *Coordinator {
+	c := &Coordinator{broker: b, node: node, limits: b.Limits, logger: b.Logger, options: o, drops: newDropReport()}
+	c.runner = statelog.StartRunner(b.Limits.Stopping, node, wire.OffsetsTopic, c.newMachine, b.Logger)
+	c.handleOverview()
+	c.handleSettings()
+	c.handleQueues()
 	c.tasks.Go(c.maintain)
 	c.tasks.Go(c.writeDeadLetters)
 	c.tasks.Go(c.watchDrops)
@@ -84,7 +76,7 @@ func New(b *broker.Broker, o Options) *Coordinator {
 func (c *Coordinator) Options() Options { return c.options }
 
 func (c *Coordinator) newMachine() *txn.Machine {
-	limits, node := c.broker.Limits, c.broker.Node
+	limits, node := c.limits, c.node
 	if term := node.Term(); term != c.term {
 		c.term, c.elected, c.locks = term, time.Now(), new(share.Locks)
 	}
@@ -104,9 +96,9 @@ func (c *Coordinator) newMachine() *txn.Machine {
 
 // mayBegin is [catalog.Catalog.MayBegin], and counts the refusals.
 func (c *Coordinator) mayBegin(producer int64) bool {
-	may := c.broker.Node.Catalog().MayBegin(producer)
+	may := c.node.Catalog().MayBegin(producer)
 	if !may {
-		c.broker.Limits.Reached.Aborted.Add()
+		c.limits.Reached.Aborted.Add()
 	}
 	return may
 }
@@ -123,7 +115,7 @@ func (c *Coordinator) read(caller *broker.Caller, right wire.Right, group string
 	if err := caller.CheckGroup(right, group); err != nil {
 		return err
 	}
-	return c.fault(c.runner.Read(c.broker.Limits.Stopping, look))
+	return c.fault(c.runner.Read(c.limits.Stopping, look))
 }
 
 // write changes a group, if the caller has a right on it. It returns when the change is committed. The faults of decide keep
@@ -135,7 +127,7 @@ func (c *Coordinator) write(
 		return err
 	}
 	var refused error
-	err := c.runner.Write(c.broker.Limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
+	err := c.runner.Write(c.limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
 		change, refused = decide(m, now)
 		return change, nil
 	})
@@ -156,7 +148,7 @@ func peek[T any](c *Coordinator, look func(*txn.Machine, time.Time) T) (value T)
 
 // measure is like peek, but loads the machine first. A request uses it to pay for its answer.
 func (c *Coordinator) measure(size func(*txn.Machine) int) int {
-	_ = c.runner.Load(c.broker.Limits.Stopping) // the request's read gets the error, too
+	_ = c.runner.Load(c.limits.Stopping) // the request's read gets the error, too
 	return peek(c, func(m *txn.Machine, _ time.Time) int { return size(m) })
 }
 
@@ -189,7 +181,7 @@ func (c *Coordinator) Memory() (members, offsets int64) {
 func (c *Coordinator) maintain() {
 	var last *txn.Machine // only its address is used
 	var searched time.Time
-	for limit.Sleep(c.broker.Limits.Stopping, loadInterval) == nil {
+	for limit.Sleep(c.limits.Stopping, loadInterval) == nil {
 		// A new machine waits one interval, in which members that its predecessor could not save come back.
 		if m := c.readClock(); m != last {
 			last, searched = m, time.Now()
@@ -203,11 +195,11 @@ func (c *Coordinator) maintain() {
 
 // readClock gives the machine the time of a majority, and returns the machine, or nil.
 func (c *Coordinator) readClock() *txn.Machine {
-	ctx := c.broker.Limits.Stopping
-	if _, exists := c.broker.Node.Catalog().Lookup(wire.OffsetsTopic); !exists || c.runner.Load(ctx) != nil {
+	ctx := c.limits.Stopping
+	if _, exists := c.node.Catalog().Lookup(wire.OffsetsTopic); !exists || c.runner.Load(ctx) != nil {
 		return nil
 	}
-	low, high := c.broker.Node.Clocks(ctx)
+	low, high := c.node.Clocks(ctx)
 	return peek(c, func(m *txn.Machine, now time.Time) *txn.Machine {
 		m.SetClock(now, low, high)
 		return m

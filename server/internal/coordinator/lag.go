@@ -246,7 +246,7 @@ var groupSeed = maphash.MakeSeed()
 
 // recordLags adds a sample to the history at each interval, until the server stops.
 func (c *Coordinator) recordLags() {
-	for limit.Sleep(c.broker.Limits.Stopping, sampleInterval) == nil {
+	for limit.Sleep(c.limits.Stopping, sampleInterval) == nil {
 		sample := lagsAt{time.Now(), c.largestLags()}
 		h := &c.history
 		h.mu.Lock()

@@ -35,7 +35,7 @@ func begin[T any](c *Coordinator, caller *broker.Caller, group string, decide fu
 	leave, err := caller.Meter.EnterScan() // the request may visit all members, and other groups wait for that
 	if err == nil {
 		defer leave()
-		err = c.runner.Begin(c.broker.Limits.Stopping, func(m *txn.Machine, now time.Time) statelog.Change {
+		err = c.runner.Begin(c.limits.Stopping, func(m *txn.Machine, now time.Time) statelog.Change {
 			return decide(m, now, func(value T, err error) {
 				p.value = value
 				p.done <- c.fault(err)
@@ -76,7 +76,7 @@ func (c *Coordinator) Join(caller *broker.Caller, group string, r groups.JoinReq
 
 // hasConsumers is [groups.Machine.HasConsumers]. If the result is out of date, the machine lets the client try again.
 func (c *Coordinator) hasConsumers(group string) bool {
-	_ = c.runner.Load(c.broker.Limits.Stopping) // the request's write gets the error, too
+	_ = c.runner.Load(c.limits.Stopping) // the request's write gets the error, too
 	return peek(c, func(m *txn.Machine, _ time.Time) bool { return m.HasConsumers(group) })
 }
 
@@ -91,7 +91,7 @@ func (c *Coordinator) joinConsumers(caller *broker.Caller, group string, r *grou
 	if err := checkSubscriber(caller, group, j.Heartbeat.Topics); err != nil {
 		return refusal, err
 	}
-	j.Heartbeat.TopicsVersion = c.broker.Node.Catalog().TopicsVersion()
+	j.Heartbeat.TopicsVersion = c.node.Catalog().TopicsVersion()
 	err = c.write(caller, wire.RightRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 		if caller.Meter.Gone() {
 			return statelog.Change{}, errGone
@@ -131,7 +131,7 @@ func (c *Coordinator) Heartbeat(caller *broker.Caller, group string, s groups.Se
 		return err
 	}
 	// In a mixed group, the classic members may be the only ones that are running, so they too must notice new partitions.
-	r := groups.ConsumerRequest{Member: s.ID, TopicsVersion: c.broker.Node.Catalog().TopicsVersion()}
+	r := groups.ConsumerRequest{Member: s.ID, TopicsVersion: c.node.Catalog().TopicsVersion()}
 	needsAssignment := false
 	heartbeat := func(m *txn.Machine, now time.Time) error {
 		err := m.Heartbeat(now, group, s)
@@ -183,7 +183,7 @@ func (c *Coordinator) Describe(caller *broker.Caller, names ...string) ([]Descri
 	if err := caller.Meter.Take(limit.GrowthFactor * size); err != nil {
 		return nil, err
 	}
-	err := c.runner.Read(c.broker.Limits.Stopping, func(m *txn.Machine, _ time.Time) error {
+	err := c.runner.Read(c.limits.Stopping, func(m *txn.Machine, _ time.Time) error {
 		for _, d := range allowed {
 			d.Description = m.Describe(d.Name)
 		}
@@ -203,7 +203,7 @@ func (c *Coordinator) List(caller *broker.Caller) (all []groups.Description, err
 	if err := caller.Meter.Take(c.measure((*txn.Machine).Count) * answeredMemory); err != nil {
 		return nil, err
 	}
-	err = c.runner.Read(c.broker.Limits.Stopping, func(m *txn.Machine, _ time.Time) error {
+	err = c.runner.Read(c.limits.Stopping, func(m *txn.Machine, _ time.Time) error {
 		all = m.List()
 		return nil
 	})

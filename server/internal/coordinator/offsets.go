@@ -37,7 +37,7 @@ func (o *Offset) name() string { return fmt.Sprint(o.Partition.Topic(), "/", o.P
 
 // resolve sets Err for each partition that is unknown, or on whose topic the caller lacks a right.
 func (c *Coordinator) resolve(caller *broker.Caller, right wire.Right, offsets []Offset) error {
-	if err := c.runner.Load(c.broker.Limits.Stopping); err != nil { // otherwise a name could still mean a deleted topic
+	if err := c.runner.Load(c.limits.Stopping); err != nil { // otherwise a name could still mean a deleted topic
 		return c.fault(err)
 	}
 	for i := range offsets {
@@ -121,7 +121,7 @@ func (c *Coordinator) commit(caller *broker.Caller, group string, r *groups.Comm
 		p := o.partition()
 		r.Offsets[p] = o.Offset
 		if _, known := r.TopicIDs[p.Topic]; !known {
-			t, _ := c.broker.Node.Catalog().Lookup(p.Topic)
+			t, _ := c.node.Catalog().Lookup(p.Topic)
 			r.TopicIDs[p.Topic] = caller.TopicID(broker.Topic(t))
 		}
 	}
@@ -311,12 +311,12 @@ func (c *Coordinator) Expire() {
 			c.forgetQueues(d.Name)
 		}
 		for peek(c, func(m *txn.Machine, now time.Time) bool { return len(m.Expired(now, d.Name, c.deleted)) > 0 }) {
-			err := c.runner.Write(c.broker.Limits.Stopping, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+			err := c.runner.Write(c.limits.Stopping, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 				change, _ := m.Delete(now, d.Name, m.Expired(now, d.Name, c.deleted), false)
 				return change, nil
 			})
 			if err != nil {
-				c.broker.Logger.Warn("cannot delete the expired offsets of a consumer group", "group", d.Name, "err", err)
+				c.logger.Warn("cannot delete the expired offsets of a consumer group", "group", d.Name, "err", err)
 				return
 			}
 		}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -27,11 +28,16 @@ const (
 	shownMemory = 600
 )
 
-// overview has the requests, as [broker.Delegate] returns them.
-type overview struct {
-	list     func(*broker.Caller, GroupQuery) (GroupList, error)
-	describe func(*broker.Caller, string) (Group, error)
-	reset    func(*broker.Caller, Reset) ([]ResetOffset, error)
+var (
+	listGroups    = api.Op[GroupQuery, GroupList]{Name: "group.list", OnLeader: true}
+	describeGroup = api.Op[string, Group]{Name: "group.describe", OnLeader: true}
+	resetGroup    = api.Op[Reset, []ResetOffset]{Name: "group.reset", OnLeader: true}
+)
+
+func (c *Coordinator) handleOverview() {
+	broker.Handle(c.broker, listGroups, c.listGroups)
+	broker.Handle(c.broker, describeGroup, c.describeGroup)
+	broker.Handle(c.broker, resetGroup, c.resetGroup)
 }
 
 // GroupQuery selects a page of the groups whose names contain Search in any case, and that have offsets in Topic unless it is "".
@@ -63,7 +69,7 @@ func (c *Coordinator) Groups(caller *broker.Caller, q GroupQuery) (GroupList, er
 	if err := caller.Meter.Take(q.Limit * shownMemory); err != nil {
 		return GroupList{}, err
 	}
-	return c.overview.list(caller, q)
+	return broker.Call(caller, listGroups, q)
 }
 
 func (c *Coordinator) listGroups(caller *broker.Caller, q GroupQuery) (list GroupList, err error) {
@@ -152,7 +158,7 @@ type Assignment struct {
 
 // Group describes a group, with the offsets in the topics that the caller may describe. It needs the right describe, and a leader.
 func (c *Coordinator) Group(caller *broker.Caller, name string) (Group, error) {
-	g, err := c.overview.describe(caller, name)
+	g, err := broker.Call(caller, describeGroup, name)
 	if err != nil {
 		return g, err
 	}
@@ -298,7 +304,7 @@ type ResetOffset struct {
 // Reset changes all offsets in one entry, or none. It needs the right read on the group and on the topics, and a leader. Unless it is
 // a dry run, the group must have no members and no locks. A share group needs one entry for each [share.MaxMoves] partitions.
 func (c *Coordinator) Reset(caller *broker.Caller, r Reset) ([]ResetOffset, error) {
-	offsets, err := c.overview.reset(caller, r)
+	offsets, err := broker.Call(caller, resetGroup, r)
 	caller.Meter.TryTake(len(offsets) * shownMemory) // a lack of memory must not hide that the change was made
 	return offsets, err
 }

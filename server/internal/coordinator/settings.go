@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
@@ -16,16 +17,21 @@ import (
 
 // Any node accepts these requests, and passes them to the leader.
 
-// configuration has the requests, as [broker.Delegate] returns them.
-type configuration struct {
-	settings   func(*broker.Caller, string) ([]groups.Setting, error)
-	configure  func(*broker.Caller, SettingsChange) (struct{}, error)
-	configured func(*broker.Caller, struct{}) ([]string, error)
+var (
+	groupSettings    = api.Op[string, []groups.Setting]{Name: "group.settings", OnLeader: true}
+	configureGroup   = api.Op[SettingsChange, api.None]{Name: "group.configure", OnLeader: true}
+	configuredGroups = api.Op[api.None, []string]{Name: "group.configured", OnLeader: true}
+)
+
+func (c *Coordinator) handleSettings() {
+	broker.Handle(c.broker, groupSettings, c.settings)
+	broker.Handle(c.broker, configureGroup, c.configure)
+	broker.Handle(c.broker, configuredGroups, c.configured)
 }
 
 // Settings is [groups.Machine.Settings]. It needs the right describe-configs on the group, and a leader.
 func (c *Coordinator) Settings(caller *broker.Caller, group string) ([]groups.Setting, error) {
-	return c.configuration.settings(caller, group)
+	return broker.Call(caller, groupSettings, group)
 }
 
 func (c *Coordinator) settings(caller *broker.Caller, group string) (all []groups.Setting, err error) {
@@ -46,7 +52,7 @@ type SettingsChange struct {
 // Configure is [groups.Machine.Configure]. It needs the right alter-configs on the group, and a leader. A topic for dead letters
 // needs the right write. The caller pays for the settings.
 func (c *Coordinator) Configure(caller *broker.Caller, change SettingsChange) error {
-	_, err := c.configuration.configure(caller, change)
+	_, err := broker.Call(caller, configureGroup, change)
 	return err
 }
 
@@ -74,14 +80,14 @@ func (c *Coordinator) configure(caller *broker.Caller, s SettingsChange) (struct
 
 // Configured returns the sorted names of the groups that have set a setting. It needs the right describe-configs on the cluster, and a leader.
 func (c *Coordinator) Configured(caller *broker.Caller) ([]string, error) {
-	return c.configuration.configured(caller, struct{}{})
+	return broker.Call(caller, configuredGroups, struct{}{})
 }
 
 func (c *Coordinator) configured(caller *broker.Caller, _ struct{}) (names []string, err error) {
 	if err := caller.CheckCluster(wire.RightDescribeConfigs); err != nil {
 		return nil, err
 	}
-	err = c.runner.Read(c.broker.Limits.Stopping, func(m *txn.Machine, _ time.Time) error {
+	err = c.runner.Read(c.limits.Stopping, func(m *txn.Machine, _ time.Time) error {
 		names = m.Configured()
 		return nil
 	})

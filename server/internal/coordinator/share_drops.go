@@ -68,7 +68,7 @@ func (c *Coordinator) DroppedJobs() map[string]int {
 
 // watchDrops finds the jobs that expire while no worker runs, and logs all dropped jobs, until the server stops.
 func (c *Coordinator) watchDrops() {
-	for limit.Sleep(c.broker.Limits.Stopping, dropInterval) == nil {
+	for limit.Sleep(c.limits.Stopping, dropInterval) == nil {
 		for _, group := range peek(c, func(m *txn.Machine, _ time.Time) []string { return m.Shares.Names() }) {
 			// The next round tries again. A queue that begins late still begins at offset 0, so it reports all expired jobs.
 			_ = c.startAddedQueues(group)
@@ -88,10 +88,10 @@ func (c *Coordinator) startAddedQueues(group string) error {
 		topics[name] = true
 	}
 	for name := range topics {
-		topic, _ := c.broker.Node.Catalog().Lookup(name) // it is empty if the topic was just deleted
+		topic, _ := c.node.Catalog().Lookup(name) // it is empty if the topic was just deleted
 		for peek(c, func(m *txn.Machine, _ time.Time) bool { return len(m.Shares.Added(group, topic.Partitions)) > 0 }) {
 			var refused error
-			err := c.runner.Write(c.broker.Limits.Stopping, func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
+			err := c.runner.Write(c.limits.Stopping, func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
 				if added := m.Shares.Added(group, topic.Partitions); len(added) > 0 { // so the group exists, and keeps its owner
 					change, refused = m.Shares.Start(now, group, "", added)
 				}
@@ -115,7 +115,7 @@ func (c *Coordinator) expireJobs(group string) {
 
 // logStart returns the log start offset of a partition, or 0 if it was deleted.
 func (c *Coordinator) logStart(partition uint32) uint64 {
-	u, _ := c.broker.Node.Catalog().Usage(partition)
+	u, _ := c.node.Catalog().Usage(partition)
 	return u.Start
 }
 
@@ -125,10 +125,10 @@ func (c *Coordinator) logDrops() {
 	system := c.broker.System()
 	for _, d := range drops {
 		topic, index, _ := system.PartitionName(d.Partition) // it is empty if the topic was just deleted
-		c.broker.Logger.Warn(message, "group", d.Group, "topic", topic, "partition", index, "reason", d.Reason.String(),
+		c.logger.Warn(message, "group", d.Group, "topic", topic, "partition", index, "reason", d.Reason.String(),
 			"jobs", d.Count, "first_offset", d.First, "last_offset", d.Last)
 	}
 	if omitted > 0 {
-		c.broker.Logger.Warn(message, "further_jobs", omitted)
+		c.logger.Warn(message, "further_jobs", omitted)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
@@ -82,26 +83,23 @@ type FailedJobs struct {
 
 // FailedJobs lists the failed jobs in the topics that the caller may describe. It needs the permission describe on the group.
 func (c *Coordinator) FailedJobs(caller *broker.Caller, q JobQuery) (FailedJobs, error) {
-	return askForJobs(c.queues.failed, caller, q)
+	return askForJobs(listFailedJobs, caller, q)
 }
 
 // Redrive makes a group deliver its failed jobs again. It needs the permission read on the group and on the topics. After an error,
 // some queues may have been redriven.
 func (c *Coordinator) Redrive(caller *broker.Caller, q JobQuery) (FailedJobs, error) {
-	return askForJobs(c.queues.redrive, caller, q)
+	return askForJobs(redriveJobs, caller, q)
 }
 
 // ForgetJobs removes the dropped jobs from a group's list of failed ones. Permissions and errors are as for [Coordinator.Redrive].
 func (c *Coordinator) ForgetJobs(caller *broker.Caller, q JobQuery) (FailedJobs, error) {
-	return askForJobs(c.queues.forget, caller, q)
+	return askForJobs(forgetJobs, caller, q)
 }
 
-// jobRequest is a request about failed jobs, as [broker.Delegate] returns it.
-type jobRequest func(*broker.Caller, JobQuery) (FailedJobs, error)
-
 // askForJobs runs a request, and pays for a result that comes from another node.
-func askForJobs(request jobRequest, caller *broker.Caller, q JobQuery) (FailedJobs, error) {
-	result, err := request(caller, q)
+func askForJobs(op api.Op[JobQuery, FailedJobs], caller *broker.Caller, q JobQuery) (FailedJobs, error) {
+	result, err := broker.Call(caller, op, q)
 	if caller.Leads() {
 		return result, err
 	}
@@ -146,7 +144,7 @@ func (c *Coordinator) failedQueues(caller *broker.Caller, right wire.Right, quer
 		queues = slices.DeleteFunc(queues, func(q Queue) bool { return q.Partition.Topic() != query.Topic })
 	}
 	c.expireJobs(query.Group)
-	err = c.runner.Read(c.broker.Limits.Stopping, func(m *txn.Machine, _ time.Time) error {
+	err = c.runner.Read(c.limits.Stopping, func(m *txn.Machine, _ time.Time) error {
 		if m.Summary(query.Group).Kind != groups.Share {
 			return fault.New(fault.UnknownGroup, "there is no share group %.250q", query.Group)
 		}
@@ -219,7 +217,7 @@ func (c *Coordinator) changeFailures(
 ) (jobs JobList, err error) {
 	committed := make(chan error, len(queues))
 	for _, q := range queues {
-		err := c.runner.Begin(c.broker.Limits.Stopping, func(m *txn.Machine, _ time.Time) statelog.Change {
+		err := c.runner.Begin(c.limits.Stopping, func(m *txn.Machine, _ time.Time) statelog.Change {
 			change, failures := decide(m.Shares, q.partition.Number())
 			jobs.add(q.partition, failures)
 			change.Answers = append(change.Answers, func(err error) { committed <- err })

@@ -123,7 +123,7 @@ func (f *shareFetch) run() error {
 			continue
 		}
 		// Locked offsets without a record were a gap, and records may follow it. A very long gap takes several requests.
-		skipped := len(a.Deliveries) > 0 && time.Since(deadline) < c.broker.Limits.Timeouts.Fetch
+		skipped := len(a.Deliveries) > 0 && time.Since(deadline) < c.limits.Timeouts.Fetch
 		if !skipped && !f.await(&a, time.Until(deadline)) {
 			return nil
 		}
@@ -135,7 +135,7 @@ func (c *Coordinator) enterShare(caller *broker.Caller, group string) error {
 	if err := caller.CheckGroup(wire.RightRead, group); err != nil {
 		return err
 	}
-	return c.broker.Fault(c.runner.Load(c.broker.Limits.Stopping))
+	return c.broker.Fault(c.runner.Load(c.limits.Stopping))
 }
 
 var errGroupDeleted = fault.New(fault.UnknownGroup, "the share group was deleted, or has never existed")
@@ -189,7 +189,7 @@ func (f *shareFetch) step() (a share.Acquisition, err error) {
 	if f.acks != nil && len(f.acks.Letters) > 0 {
 		defer c.broker.KeepTopics()()
 	}
-	err = c.runner.Begin(c.broker.Limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change) {
+	err = c.runner.Begin(c.limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change) {
 		if f.acks != nil {
 			change = c.acknowledgeIn(m, now, f.acks)
 		}
@@ -237,7 +237,7 @@ func (f *shareFetch) settle(deliveries []share.Delivery) {
 		return
 	}
 	c := f.coordinator
-	_ = c.runner.Begin(c.broker.Limits.Stopping, func(m *txn.Machine, _ time.Time) statelog.Change { // otherwise the locks run out
+	_ = c.runner.Begin(c.limits.Stopping, func(m *txn.Machine, _ time.Time) statelog.Change { // otherwise the locks run out
 		return m.Shares.Settle(f.Group, f.Holder, deliveries)
 	})
 }
@@ -307,7 +307,7 @@ func (f *shareFetch) startQueues(missing []int, settings *share.Settings) error 
 		positions = append(positions, f.searchStarts(searches, *reset.Age)...)
 	}
 	var refused error
-	err := c.runner.Write(c.broker.Limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
+	err := c.runner.Write(c.limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
 		change, refused = m.Shares.Start(now, f.Group, f.caller.Meter.Owner(), positions)
 		return change, nil
 	})
@@ -323,7 +323,7 @@ func (c *Coordinator) acknowledgeIn(m *txn.Machine, now time.Time, r *share.AckR
 
 // EndShareSession is [share.Machine.EndSession]. A server that stops leaves the locks alone, so that their deliveries do not count.
 func (c *Coordinator) EndShareSession(group string, h share.Holder) {
-	if c.broker.Limits.Stopping.Err() != nil {
+	if c.limits.Stopping.Err() != nil {
 		return
 	}
 	_ = c.runner.Peek(func(m *txn.Machine, _ time.Time) error { // without a machine, the locks run out
@@ -334,6 +334,6 @@ func (c *Coordinator) EndShareSession(group string, h share.Holder) {
 
 // deleted reports whether a partition was deleted.
 func (c *Coordinator) deleted(partition uint32) bool {
-	_, err := c.broker.Node.Catalog().Usage(partition)
+	_, err := c.node.Catalog().Usage(partition)
 	return errors.Is(err, catalog.ErrUnknown)
 }

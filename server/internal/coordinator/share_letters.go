@@ -51,7 +51,7 @@ func (c *Coordinator) deliverable(m *txn.Machine, group string, all []share.Lett
 		if l.Batch == nil {
 			return name != ""
 		}
-		t, _ := c.broker.Node.Catalog().Lookup(name)
+		t, _ := c.node.Catalog().Lookup(name)
 		return !slices.Contains(t.Partitions, l.Batch.Partition)
 	})
 }
@@ -63,12 +63,12 @@ func (c *Coordinator) writeDeadLetters() {
 		retryAt time.Time
 	}
 	failures := map[string]failure{}
-	for limit.Sleep(c.broker.Limits.Stopping, letterInterval) == nil {
+	for limit.Sleep(c.limits.Stopping, letterInterval) == nil {
 		waiting := c.UnwrittenLetters()
 		maps.DeleteFunc(failures, func(group string, _ failure) bool { return waiting[group] == 0 })
 		for group, count := range waiting {
 			last, failed := failures[group]
-			if time.Now().Before(last.retryAt) || c.broker.Limits.Stopping.Err() != nil {
+			if time.Now().Before(last.retryAt) || c.limits.Stopping.Err() != nil {
 				continue
 			}
 			err := c.bury(group, failed)
@@ -78,7 +78,7 @@ func (c *Coordinator) writeDeadLetters() {
 			}
 			kind := fault.Of(err).Kind
 			if kind != last.kind {
-				c.broker.Logger.Warn("cannot write dead letters; their records stay pending", "group", group, "records", count, "err", err)
+				c.logger.Warn("cannot write dead letters; their records stay pending", "group", group, "records", count, "err", err)
 			}
 			failures[group] = failure{kind, time.Now().Add(letterRetry)}
 		}
@@ -104,7 +104,7 @@ func (c *Coordinator) bury(group string, retry bool) error {
 		return refused
 	}
 	defer c.broker.KeepTopics()()
-	err := c.runner.Write(c.broker.Limits.Stopping, func(m *txn.Machine, _ time.Time) (statelog.Change, error) {
+	err := c.runner.Write(c.limits.Stopping, func(m *txn.Machine, _ time.Time) (statelog.Change, error) {
 		return m.Shares.Bury(group, c.deliverable(m, group, letters)), nil
 	})
 	return cmp.Or(err, refused)
@@ -123,7 +123,7 @@ func (c *Coordinator) composeLetters(group string, dead []share.DeadLetter, room
 	defer writer.Meter.Close()
 	o := composer{writer: &writer, group: group, copies: settings.Copy, originals: recordFinder{caller: &writer}, room: room, drafts: map[uint32]*draft{}}
 	o.topic, refused = writer.Topic(settings.Topic)
-	if refused = cmp.Or(writer.CheckTopic(wire.RightWrite, settings.Topic), refused, c.broker.Node.RefusalOfRecords()); refused != nil {
+	if refused = cmp.Or(writer.CheckTopic(wire.RightWrite, settings.Topic), refused, c.node.RefusalOfRecords()); refused != nil {
 		return nil, fmt.Errorf("write to %s: %w", settings.Topic, refused)
 	}
 	began := time.Now()

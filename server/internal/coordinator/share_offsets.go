@@ -22,11 +22,11 @@ func (c *Coordinator) ShareHeartbeat(caller *broker.Caller, group string, h *sha
 	if err := checkSubscriber(caller, group, h.Topics); err != nil {
 		return a, err
 	}
-	if err := cmp.Or(h.Check(group), c.fault(c.runner.Load(c.broker.Limits.Stopping))); err != nil {
+	if err := cmp.Or(h.Check(group), c.fault(c.runner.Load(c.limits.Stopping))); err != nil {
 		return a, err
 	}
 	topics := plannedTopics{c.catalog(), caller}
-	h.Owner, h.Lookup, h.TopicsVersion = caller.Meter.Owner(), topics.Lookup, c.broker.Node.Catalog().TopicsVersion()
+	h.Owner, h.Lookup, h.TopicsVersion = caller.Meter.Owner(), topics.Lookup, c.node.Catalog().TopicsVersion()
 	var refused error
 	err = c.runner.Peek(func(m *txn.Machine, now time.Time) error {
 		a, refused = m.Shares.Heartbeat(now, group, h)
@@ -49,7 +49,7 @@ type Queue struct {
 
 // Queues sets the progress of a group in these partitions. It needs the right describe on the group, and on each topic.
 func (c *Coordinator) Queues(caller *broker.Caller, group string, queues []Queue) error {
-	if err := c.runner.Load(c.broker.Limits.Stopping); err != nil {
+	if err := c.runner.Load(c.limits.Stopping); err != nil {
 		return cmp.Or(caller.CheckGroup(wire.RightDescribe, group), c.fault(err))
 	}
 	for i := range queues {
@@ -66,7 +66,7 @@ func (c *Coordinator) measureQueues(m *txn.Machine, group string, queues []Queue
 	settings := m.Shares.Settings(group)
 	for i := range queues {
 		q := &queues[i]
-		b, err := c.broker.Node.Catalog().View(q.Partition.Number())
+		b, err := c.node.Catalog().View(q.Partition.Number())
 		if q.Err != nil || err != nil {
 			continue
 		}
@@ -159,7 +159,7 @@ func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics [
 	if group == "" {
 		return fault.InvalidGroup
 	}
-	if err := c.runner.Load(c.broker.Limits.Stopping); err != nil {
+	if err := c.runner.Load(c.limits.Stopping); err != nil {
 		return c.fault(err)
 	}
 	queues := peek(c, func(m *txn.Machine, _ time.Time) []uint32 { return m.Shares.Partitions(group) })
@@ -199,7 +199,7 @@ func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics [
 func (c *Coordinator) forgetQueues(group string) {
 	more := slices.ContainsFunc(peek(c, func(m *txn.Machine, _ time.Time) []uint32 { return m.Shares.Partitions(group) }), c.deleted)
 	for err := error(nil); more && err == nil; {
-		err = c.runner.Write(c.broker.Limits.Stopping, func(m *txn.Machine, _ time.Time) (change statelog.Change, _ error) {
+		err = c.runner.Write(c.limits.Stopping, func(m *txn.Machine, _ time.Time) (change statelog.Change, _ error) {
 			change, more = m.Shares.Forget(group, c.deleted)
 			return change, nil
 		})

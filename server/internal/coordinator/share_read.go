@@ -17,8 +17,8 @@ import (
 const (
 	// maxShareBytes bounds the batches of an answer, except for the first one.
 	maxShareBytes = 4 << 20
-	// maxDelegatedBytes bounds the first batch if the answer goes to another node, as base64 in a frame.
-	maxDelegatedBytes = wire.MaxFrame / 10 * 7
+	// maxForwardedBytes bounds the first batch if the answer goes to another node, as base64 in a frame.
+	maxForwardedBytes = wire.MaxFrame / 10 * 7
 	// A search for the end of a gap reads gapBytes at a time, and gives up after gapTime.
 	gapBytes, gapTime = 256 << 10, 100 * time.Millisecond
 )
@@ -72,7 +72,7 @@ func (r *shareReader) add(framed []byte, b *batch.Framed, d *share.Delivery) ([]
 	case r.began && size > r.room:
 		r.full = true
 		return framed, nil
-	case len(body) > maxDelegatedBytes && r.caller.Delegated():
+	case len(body) > maxForwardedBytes && r.caller.Forwarded():
 		return framed, fault.New(fault.Overloaded, "the batch at offset %d has %d bytes, which cannot pass between nodes: ask the leader", b.Offset, len(body))
 	}
 	if err := r.caller.Meter.Take((1 + limit.GrowthFactor) * len(body)); err != nil {

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/statelog"
@@ -29,12 +30,20 @@ const (
 	sharePartitionMemory = 256
 )
 
-// queueRequests has the requests, as [broker.Delegate] returns them.
-type queueRequests struct {
-	receive     func(*broker.Caller, Receive) (Received, error)
-	acknowledge func(*broker.Caller, Acknowledgement) (Acknowledged, error)
+var (
+	receiveJobs     = api.Op[Receive, Received]{Name: "queue.receive", OnLeader: true}
+	acknowledgeJobs = api.Op[Acknowledgement, Acknowledged]{Name: "queue.acknowledge", OnLeader: true}
+	listFailedJobs  = api.Op[JobQuery, FailedJobs]{Name: "queue.failed", OnLeader: true}
+	redriveJobs     = api.Op[JobQuery, FailedJobs]{Name: "queue.redrive", OnLeader: true}
+	forgetJobs      = api.Op[JobQuery, FailedJobs]{Name: "queue.forget", OnLeader: true}
+)
 
-	failed, redrive, forget jobRequest
+func (c *Coordinator) handleQueues() {
+	broker.Handle(c.broker, receiveJobs, c.receive)
+	broker.Handle(c.broker, acknowledgeJobs, c.acknowledge)
+	broker.Handle(c.broker, listFailedJobs, c.listFailedJobs)
+	broker.Handle(c.broker, redriveJobs, c.redrive)
+	broker.Handle(c.broker, forgetJobs, c.forgetJobs)
 }
 
 // Receive is a request for records of all partitions of a topic.
@@ -101,7 +110,7 @@ func (p *ReceivedPartition) Records(caller *broker.Caller, visit func(rec *batch
 func (c *Coordinator) Receive(caller *broker.Caller, r Receive) (Received, error) {
 	for deadline := time.Now().Add(r.Wait); ; r.Wait = time.Until(deadline) {
 		led, ends := caller.Leads(), c.endsOf(r.Topic)
-		got, err := c.queues.receive(caller, r)
+		got, err := broker.Call(caller, receiveJobs, r)
 		if err != nil || len(got.Partitions) > 0 || led || time.Until(deadline) <= 0 {
 			return got, err
 		}
@@ -117,12 +126,12 @@ func (c *Coordinator) Receive(caller *broker.Caller, r Receive) (Received, error
 
 // endsOf returns the ends of a topic's partitions on a follower, or nothing on the leader.
 func (c *Coordinator) endsOf(topic string) (ends []catalog.Position) {
-	if c.broker.Node.Term() != 0 {
+	if c.node.Term() != 0 {
 		return nil
 	}
-	t, _ := c.broker.Node.Catalog().Lookup(topic)
+	t, _ := c.node.Catalog().Lookup(topic)
 	for _, number := range t.Partitions {
-		u, _ := c.broker.Node.Catalog().Usage(number) // it is empty if the topic was just deleted
+		u, _ := c.node.Catalog().Usage(number) // it is empty if the topic was just deleted
 		ends = append(ends, catalog.Position{Partition: number, Offset: u.End})
 	}
 	return ends
@@ -205,7 +214,7 @@ func (c *Coordinator) Acknowledge(caller *broker.Caller, a Acknowledgement) (Ack
 	if err := a.check(); err != nil {
 		return Acknowledged{}, err
 	}
-	return c.queues.acknowledge(caller, a)
+	return broker.Call(caller, acknowledgeJobs, a)
 }
 
 func (a *Acknowledgement) check() error {
@@ -248,7 +257,7 @@ func (c *Coordinator) acknowledge(caller *broker.Caller, a Acknowledgement) (res
 		defer c.broker.KeepTopics()()
 	}
 	var refused error
-	err = c.runner.Write(c.broker.Limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
+	err = c.runner.Write(c.limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
 		if slices.ContainsFunc(r.Appends, func(b *statelog.Batch) bool { return c.deleted(b.Partition) }) {
 			refused = fault.New(fault.UnknownTopic, "a topic of the appends was deleted")
 			return change, nil

@@ -58,7 +58,7 @@ func (c *Coordinator) end(caller *broker.Caller, r *txn.Request, outcome txn.Sta
 	decide func(*txn.Machine, time.Time) (statelog.Change, txn.Producer, error)) (txn.Producer, error) {
 	var next txn.Producer
 	change := func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
-		full := errors.Is(c.broker.Node.Refusal(), core.ErrDiskFull) && !m.EndsWithoutRoom(r.ID, outcome)
+		full := errors.Is(c.node.Refusal(), core.ErrDiskFull) && !m.EndsWithoutRoom(r.ID, outcome)
 		if d, _ := m.Transaction(now, r.ID); full && d.State == txn.Ongoing {
 			return change, core.ErrDiskFull
 		}
@@ -68,14 +68,14 @@ func (c *Coordinator) end(caller *broker.Caller, r *txn.Request, outcome txn.Sta
 		}
 		return change, err
 	}
-	err := c.runner.Force(c.broker.Limits.Aborted, change)
+	err := c.runner.Force(c.limits.Aborted, change)
 	if errors.Is(err, txn.ErrNeedsProducerID) {
 		id, failed := c.broker.NewProducerID(caller)
 		if failed != nil {
 			return txn.NoProducer, c.fault(failed)
 		}
 		r.NewID = &id
-		err = c.runner.Force(c.broker.Limits.Aborted, change)
+		err = c.runner.Force(c.limits.Aborted, change)
 	}
 	if err != nil {
 		return txn.NoProducer, c.fault(err)
@@ -89,7 +89,7 @@ func (c *Coordinator) AddPartitions(caller *broker.Caller, r txn.Request, partit
 	if err := caller.CheckTransactionalID(wire.RightWrite, r.ID); err != nil {
 		return nil, err
 	}
-	if err := c.runner.Load(c.broker.Limits.Stopping); err != nil { // otherwise a name could still mean a deleted topic
+	if err := c.runner.Load(c.limits.Stopping); err != nil { // otherwise a name could still mean a deleted topic
 		return nil, c.fault(err)
 	}
 	numbers, refused := make([]uint32, len(partitions)), make([]error, len(partitions))
@@ -102,7 +102,7 @@ func (c *Coordinator) AddPartitions(caller *broker.Caller, r txn.Request, partit
 	if cmp.Or(refused...) != nil {
 		return refused, nil
 	}
-	return nil, c.fault(c.runner.Write(c.broker.Limits.Aborted, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+	return nil, c.fault(c.runner.Write(c.limits.Aborted, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 		return m.Add(now, r, numbers, false)
 	}))
 }
@@ -178,11 +178,11 @@ func (c *Coordinator) admit(r txn.Request, partitions []uint32) (missing []uint3
 		return nil, nil
 	}
 	if !r.V2 {
-		err := c.runner.Read(c.broker.Limits.Stopping, check)
+		err := c.runner.Read(c.limits.Stopping, check)
 		return missing, err
 	}
 	var refused error
-	err = c.runner.Begin(c.broker.Limits.Stopping, func(m *txn.Machine, now time.Time) (change statelog.Change) {
+	err = c.runner.Begin(c.limits.Stopping, func(m *txn.Machine, now time.Time) (change statelog.Change) {
 		change, refused = m.Add(now, r, partitions, false)
 		change.Followed = refused == nil
 		return change
@@ -190,7 +190,7 @@ func (c *Coordinator) admit(r txn.Request, partitions []uint32) (missing []uint3
 	if err != nil || refused == nil {
 		return nil, err
 	}
-	return nil, c.runner.Write(c.broker.Limits.Stopping, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+	return nil, c.runner.Write(c.limits.Stopping, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 		return m.Add(now, r, partitions, false)
 	})
 }
@@ -212,7 +212,7 @@ type Transaction struct {
 // DescribeTransactions describes transactional ids. It needs the right describe on each.
 func (c *Coordinator) DescribeTransactions(caller *broker.Caller, ids []string) []Transaction {
 	all := make([]Transaction, len(ids))
-	failed := c.fault(c.runner.Read(c.broker.Limits.Stopping, func(m *txn.Machine, now time.Time) error {
+	failed := c.fault(c.runner.Read(c.limits.Stopping, func(m *txn.Machine, now time.Time) error {
 		for i, id := range ids {
 			var exists bool
 			if all[i].Description, exists = m.Transaction(now, id); !exists {
@@ -243,7 +243,7 @@ func (c *Coordinator) ListTransactions(caller *broker.Caller, matches func(*txn.
 	if err := caller.Meter.Take(c.measure(func(m *txn.Machine) int { return m.Stats(time.Now()).IDs }) * answeredMemory); err != nil {
 		return nil, err
 	}
-	err = c.runner.Read(c.broker.Limits.Stopping, func(m *txn.Machine, now time.Time) error {
+	err = c.runner.Read(c.limits.Stopping, func(m *txn.Machine, now time.Time) error {
 		all = m.Transactions(now)
 		return nil
 	})
@@ -265,15 +265,15 @@ const timeoutInterval = 250 * time.Millisecond
 
 // abortOverdue aborts transactions at their timeouts, until the server stops.
 func (c *Coordinator) abortOverdue() {
-	for limit.Sleep(c.broker.Limits.Stopping, timeoutInterval) == nil {
+	for limit.Sleep(c.limits.Stopping, timeoutInterval) == nil {
 		for ids := peek(c, (*txn.Machine).Overdue); len(ids) > 0; ids = peek(c, (*txn.Machine).Overdue) {
-			err := c.runner.Force(c.broker.Limits.Stopping, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+			err := c.runner.Force(c.limits.Stopping, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 				return m.AbortOverdue(now), nil
 			})
 			if err != nil {
 				break // the next search tries again
 			}
-			c.broker.Logger.Info("transactions have timed out", "count", len(ids), "first_transactional_id", ids[0])
+			c.logger.Info("transactions have timed out", "count", len(ids), "first_transactional_id", ids[0])
 		}
 	}
 }
@@ -281,11 +281,11 @@ func (c *Coordinator) abortOverdue() {
 // expireIDs deletes the transactional ids that have expired.
 func (c *Coordinator) expireIDs() {
 	for len(peek(c, (*txn.Machine).ExpireIDs).Control) > 0 {
-		err := c.runner.Write(c.broker.Limits.Stopping, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+		err := c.runner.Write(c.limits.Stopping, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 			return m.ExpireIDs(now), nil
 		})
 		if err != nil {
-			c.broker.Logger.Warn("cannot delete expired transactional ids", "err", err)
+			c.logger.Warn("cannot delete expired transactional ids", "err", err)
 			return
 		}
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/fault"
 )
 
 // request describes how the server answers one type of request. The broker checks the rights.
@@ -54,7 +55,7 @@ var requests = [256]request{
 	wire.TypeTransferRequest:        {onAnyNode, onLog(reply((*broker.Caller).Transfer))},
 	wire.TypeRemoveRequest:          {onAnyNode, onLog(reply((*broker.Caller).RemoveNodes))},
 	wire.TypeAddNodeRequest:         {onAnyNode, onLog(reply((*broker.Caller).AddNode))},
-	wire.TypeRaiseLevelRequest:      {onAnyNode, onLog(reply((*broker.Caller).RaiseLevel))},
+	wire.TypeCallRequest:            {onAnyNode, parsed((*session).call)},
 	wire.TypeClaimBucketRequest:     {onAnyNode, onLog(reply((*broker.Caller).ClaimBucket))},
 	wire.TypeSnapshotRequest:        {onAnyNode, onLog((*session).snapshot)},
 	wire.TypeSnapshotReadRequest:    {onAnyNode, onLog((*session).readSnapshot)},
@@ -146,5 +147,29 @@ func (s *session) status(wire.StatusRequest) error {
 		st.Cluster.UseExternal()
 	}
 	s.Out = st.Response().AppendTo(s.Out)
+	return nil
+}
+
+// call runs an administrative operation. A follower names the leader instead of forwarding, as it does for appends.
+func (s *session) call(m wire.CallRequest) error {
+	op, err := s.caller.Operation(m.Operation)
+	if err != nil {
+		return err
+	}
+	if op.OnLeader {
+		if err := s.caller.CheckLeader(); err != nil {
+			return err
+		}
+	}
+	s.caller.External = s.External()
+	result, err := op.Invoke(&s.caller, m.Argument)
+	if err != nil {
+		return err
+	}
+	if len(result) > wire.MaxCallJSON {
+		return fault.New(fault.IO, "the result of %s has %d bytes, which do not fit into a frame: use the HTTP API", op.Name, len(result))
+	}
+	s.TakeBuffer()
+	s.Out = wire.CallResponse{Result: result}.AppendTo(s.Out)
 	return nil
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
 	"github.com/zue-log/zue/internal/recordtext"
+	"github.com/zue-log/zue/server/internal/argument"
 	"github.com/zue-log/zue/server/internal/fault"
 )
 
@@ -23,8 +24,6 @@ const (
 	jsonType = "application/json"
 	// maxChangeBytes is the length of the longest body, except for appends.
 	maxChangeBytes = 64 << 10
-	// maxViolations is the number of violations of the schema that a problem names.
-	maxViolations = 3
 )
 
 // addAPI adds the operations under /v1, and their description.
@@ -42,7 +41,14 @@ func (s *Server) addAPI() {
 	handle(api, "GET /v1/users", "listUsers", "List all users for an administrator, and otherwise the own user", listUsers)
 	handle(api, "GET /v1/cluster", "describeCluster", "Describe the state of all nodes", s.describeCluster)
 
+	for _, op := range s.o.Operations {
+		s.routes.Handle(op.HTTP, routeOf(op))
+	}
+
 	description := sync.OnceValue(func() []byte {
+		for _, op := range s.o.Operations {
+			api.OpenAPI().AddOperation(routeOf(op).describe(api.OpenAPI().Components.Schemas))
+		}
 		completeDescription(api.OpenAPI())
 		b, _ := json.Marshal(api.OpenAPI()) // a test reads it
 		return b
@@ -95,7 +101,7 @@ func keepViolations(ctx huma.Context, _ string, answer any) (any, error) {
 	if refusal.Status == http.StatusRequestEntityTooLarge {
 		kind = fault.TooLarge
 	}
-	for _, e := range refusal.Errors[:min(len(refusal.Errors), maxViolations)] {
+	for _, e := range refusal.Errors[:min(len(refusal.Errors), argument.MaxViolations)] {
 		texts = append(texts, fmt.Sprintf("%s: %s", e.Location, e.Message))
 	}
 	if len(texts) == 0 {

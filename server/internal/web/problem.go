@@ -56,19 +56,23 @@ type problemType struct {
 var problemTypes = []problemType{
 	{"invalid-request", http.StatusBadRequest, "The request is malformed", []fault.Kind{fault.InvalidRequest}},
 	{"unauthenticated", http.StatusUnauthorized, "A valid login is required", []fault.Kind{fault.Unauthenticated}},
-	{"forbidden", http.StatusForbidden, "The request is not allowed", []fault.Kind{fault.TLSRequired, fault.TopicForbidden, fault.GroupForbidden, fault.ClusterForbidden}},
-	{"not-found", http.StatusNotFound, "The path, topic, partition or group does not exist", []fault.Kind{unknownPath, fault.UnknownTopic, fault.UnknownGroup}},
+	{"forbidden", http.StatusForbidden, "The request is not allowed", []fault.Kind{
+		fault.TLSRequired, fault.TopicForbidden, fault.GroupForbidden, fault.TransactionalIDForbidden, fault.ClusterForbidden,
+	}},
+	{"not-found", http.StatusNotFound, "The path, topic, partition, group or user does not exist", []fault.Kind{
+		unknownPath, fault.UnknownTopic, fault.UnknownGroup, fault.UnknownTransactionalID, fault.UnknownUser,
+	}},
 	{"method-not-allowed", http.StatusMethodNotAllowed, "The path does not have this method", []fault.Kind{unknownMethod}},
 	{"unexpected-offset", http.StatusConflict, "A partition does not end at the expected offset", []fault.Kind{fault.NotAtEnd}},
 	{"out-of-range", http.StatusConflict, "The log does not have this position", []fault.Kind{fault.OutOfRange}},
 	{"topic-exists", http.StatusConflict, "The topic exists", []fault.Kind{fault.TopicExists}},
-	{"group-not-empty", http.StatusConflict, "The group has members", []fault.Kind{fault.GroupNotEmpty}},
+	{"group-not-empty", http.StatusConflict, "The group has members", []fault.Kind{fault.GroupNotEmpty, fault.Subscribed}},
 	{"invalid-receipt", http.StatusConflict, "A receipt is not valid", []fault.Kind{fault.NotLocked}},
 	{"too-large", http.StatusRequestEntityTooLarge, "The request is too large", []fault.Kind{fault.TooLarge, fault.CommitTooLarge}},
 	{"unsupported-encoding", http.StatusUnsupportedMediaType, "The body is not uncompressed UTF-8", []fault.Kind{unsupportedEncoding}},
 	{"refused", http.StatusUnprocessableEntity, "The request is well-formed, but breaks a rule", []fault.Kind{
 		fault.InvalidRecord, fault.NoKey, fault.InvalidTimestamp, fault.InvalidTopic, fault.InvalidPartitions, fault.InvalidSetting, fault.InvalidGroup,
-		fault.InvalidAcknowledgement, fault.Importing, contradiction,
+		fault.InvalidAcknowledgement, fault.Importing, fault.InvalidUser, fault.ChangeRefused, contradiction,
 	}},
 	{"unavailable", http.StatusServiceUnavailable, "The node cannot do this now", []fault.Kind{
 		fault.NotLeader, fault.NotEnoughReplicas, fault.Overloaded, fault.SearchTooLong, fault.NotCoordinator, fault.CoordinatorUnavailable, fault.GroupFull,

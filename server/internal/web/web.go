@@ -53,7 +53,9 @@ var page embed.FS
 // Options configure a [Server]. The first four fields are required.
 type Options struct {
 	Broker *broker.Broker
-	Groups *coordinator.Coordinator
+	// Operations become routes of the API.
+	Operations []*broker.Operation
+	Groups     *coordinator.Coordinator
 	// SentBytes returns the bytes of all answers to clients.
 	SentBytes func() uint64
 	// Metrics are the server's metrics. The history of the console comes from them. /metrics adds the state of the server.

@@ -1,0 +1,42 @@
+package client
+
+import (
+	"context"
+
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/net/wire"
+)
+
+// Call runs one of the administrative operations that package api declares, on the leader if the operation needs it. Many operations
+// also have a method of [Client].
+//
+// Call retries until ctx ends, also if a response was lost. All errors are [*OpError]s. Those of a change have [ErrMaybeApplied] if any
+// attempt may have been processed.
+func Call[A, R any](ctx context.Context, c *Client, op api.Op[A, R], argument A) (R, error) {
+	return callAs(ctx, c, subject{op: Op(op.Name)}, op, argument)
+}
+
+// callAs is like [Call], with another subject for its errors.
+func callAs[A, R any](ctx context.Context, c *Client, s subject, op api.Op[A, R], argument A) (result R, err error) {
+	l := c.main
+	if op.OnLeader {
+		l = c.lead
+	}
+	r, err := newCall(l, s, op, argument)
+	if err != nil {
+		return result, err
+	}
+	if api.Spec(op).Changes() {
+		return doChange(ctx, l, r, op.Result)
+	}
+	return do(ctx, l, r, op.Result)
+}
+
+// newCall encodes the request for an operation. The error is an [*OpError].
+func newCall[A, R any](l *link, s subject, op api.Op[A, R], argument A) (*request, error) {
+	m, err := op.Request(argument)
+	if err != nil {
+		return nil, newOpError(s, l.address(), nil, err)
+	}
+	return newRequest(s, m, wire.TypeCallResponse), nil
+}

@@ -1,0 +1,152 @@
+package broker
+
+import (
+	"bytes"
+	"context"
+	"encoding"
+	"encoding/json"
+	"fmt"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/internal/auth"
+	"github.com/zue-log/zue/server/internal/fault"
+)
+
+// The argument and the result of an operation pass between the nodes as JSON. An argument with a binary form follows the request's
+// JSON instead, after a line feed.
+
+type forwardedRequest struct {
+	Operation string          `json:"operation"`
+	Argument  json.RawMessage `json:"argument,omitempty"`
+	// By is the client, who may be anonymous. It is nil for the server itself, and for a key, which only the node that has it can check.
+	By     *auth.Identity `json:"by,omitempty"`
+	Owner  string         `json:"owner,omitempty"` // see [limit.Meter.Owner]
+	Origin Origin         `json:"origin"`
+}
+
+type forwardedAnswer struct {
+	Result json.RawMessage `json:"result,omitempty"`
+	Fault  *fault.Error    `json:"fault,omitempty"`
+}
+
+// forward runs an operation on another node, and waits for the result until ctx ends.
+func (c *Caller) forward(ctx context.Context, node core.NodeID, name string, argument, result any) error {
+	request, err := c.encodeRequest(name, argument)
+	if err != nil {
+		return err
+	}
+	limits := c.broker.Limits
+	queued, cancel := context.WithTimeout(limits.Stopping, limits.Timeouts.Frame)
+	defer cancel()
+	leave, err := limits.Enter(queued, limits.Forwarded, c.Meter.Owner())
+	if err != nil {
+		return err
+	}
+	defer leave()
+	encoded, err := c.broker.Cluster.Forward(ctx, node, request)
+	if err != nil {
+		return err
+	}
+	var answer forwardedAnswer
+	if err := decode(encoded, &answer); err != nil {
+		return err
+	}
+	if answer.Fault != nil {
+		return answer.Fault
+	}
+	return decode(answer.Result, result)
+}
+
+func (c *Caller) encodeRequest(name string, argument any) (encoded []byte, err error) {
+	request := forwardedRequest{Operation: name, Owner: c.Meter.Owner(), Origin: c.Origin()}
+	if c.id != nil && (c.id.IsUser() || c.id.Name == "") {
+		request.By = new(c.id.Author())
+	} else if err := c.CheckAdministrator(); err != nil { // without an identity, the other node allows everything
+		return nil, err
+	}
+	if binary, ok := argument.(encoding.BinaryAppender); ok {
+		encoded, err = encode(request)
+		if err != nil {
+			return nil, err
+		}
+		return binary.AppendBinary(append(encoded, '\n'))
+	}
+	request.Argument, err = encode(argument)
+	if err != nil {
+		return nil, err
+	}
+	return encode(request)
+}
+
+// Answer answers a request that another node has forwarded.
+func (b *Broker) Answer(request []byte) []byte {
+	var answer forwardedAnswer
+	result, err := b.runForwarded(request)
+	if err == nil {
+		answer.Result, err = encode(result)
+	}
+	if len(answer.Result) > wire.MaxCallJSON {
+		err = fault.New(fault.IO, "the leader's answer of %d bytes is too large for another node: ask the leader", len(answer.Result))
+	}
+	if err != nil {
+		answer = forwardedAnswer{Fault: fault.Of(b.Fault(err))}
+	}
+	encoded, _ := encode(answer) // it has only strings, and valid JSON
+	return encoded
+}
+
+func (b *Broker) runForwarded(encoded []byte) (result any, err error) {
+	defer func() {
+		if value := recover(); value != nil {
+			b.Limits.Survive(value, b.Logger, "another node")
+			err = fault.New(fault.IO, "the request has ended with a panic on the leader")
+		}
+	}()
+	var request forwardedRequest
+	encoded, argument, binary := bytes.Cut(encoded, []byte("\n"))
+	if err := decode(encoded, &request); err != nil {
+		return nil, err
+	}
+	if !binary {
+		argument = request.Argument
+	}
+	op := b.operations[request.Operation]
+	if op == nil {
+		return nil, fault.New(fault.InvalidRequest, "the leader does not know the operation %q: upgrade all nodes", request.Operation)
+	}
+	if !op.AboutNode {
+		if err := b.Cluster.CheckLeader(); err != nil {
+			return nil, err
+		}
+	}
+	c := Caller{Rights: auth.All, Meter: b.Limits.NewMeter(request.Owner), broker: b, id: request.By, origin: &request.Origin}
+	defer c.Meter.Close()
+	c.refresh()
+	if c.Err != nil {
+		return nil, c.Err
+	}
+	return op.fromNode(&c, argument)
+}
+
+// encode is like json.Marshal, but does not spend six bytes on each "<", ">" and "&".
+func encode(value any) ([]byte, error) {
+	var out bytes.Buffer
+	e := json.NewEncoder(&out)
+	e.SetEscapeHTML(false)
+	err := e.Encode(value)
+	return bytes.TrimSuffix(out.Bytes(), []byte("\n")), err
+}
+
+// decode refuses fields that this program does not know, because it would do something else than the other node has asked for.
+func decode(encoded []byte, to any) error {
+	if binary, ok := to.(encoding.BinaryUnmarshaler); ok {
+		return binary.UnmarshalBinary(encoded)
+	}
+	d := json.NewDecoder(bytes.NewReader(encoded))
+	d.DisallowUnknownFields()
+	if err := d.Decode(to); err != nil {
+		return fmt.Errorf("decode a message of another node: %w", err)
+	}
+	return nil
+}

@@ -1,0 +1,120 @@
+package broker
+
+import (
+	"cmp"
+	"maps"
+	"reflect"
+	"slices"
+	"sync"
+
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/server/internal/argument"
+	"github.com/zue-log/zue/server/internal/fault"
+)
+
+// docs/internals/operations.md has the design of the table of operations.
+
+// Operation is a row of the table. It never changes.
+type Operation struct {
+	api.Spec
+	// Argument and Result are the types of the [api.Op].
+	Argument, Result reflect.Type
+	// Schema returns the schema of Argument.
+	Schema func() *argument.Schema
+
+	handler any // a func(*Caller, A) (R, error)
+	// fromClient and fromNode decode an argument, and run the operation.
+	fromClient, fromNode func(c *Caller, encoded []byte) (result any, err error)
+}
+
+// Handle adds an operation to the table. The handler gets a caller with the client's identity, also on another node. It must check
+// the permissions, and pay for a large result. Each node must call Handle before it accepts connections.
+func Handle[A, R any](b *Broker, op api.Op[A, R], handler func(*Caller, A) (R, error)) {
+	if b.operations[op.Name] != nil {
+		panic("two handlers for the operation " + op.Name)
+	}
+	row := &Operation{Spec: api.Spec(op), Argument: reflect.TypeFor[A](), Result: reflect.TypeFor[R](), handler: handler}
+	row.Schema = sync.OnceValue(func() *argument.Schema { return argument.SchemaOf(row.Argument) })
+	row.fromClient = func(c *Caller, encoded []byte) (any, error) {
+		var a A
+		if err := row.Schema().Decode(encoded, &a); err != nil {
+			return nil, err
+		}
+		return Call(c, op, a)
+	}
+	row.fromNode = func(c *Caller, encoded []byte) (any, error) {
+		var a A
+		if err := decode(encoded, &a); err != nil {
+			return nil, err
+		}
+		return handler(c, a)
+	}
+	b.operations[op.Name] = row
+}
+
+// Operations returns the operations that clients can call, sorted by name.
+func (b *Broker) Operations() []*Operation {
+	all := slices.SortedFunc(maps.Values(b.operations), func(x, y *Operation) int { return cmp.Compare(x.Name, y.Name) })
+	return slices.DeleteFunc(all, func(op *Operation) bool { return !op.Public() })
+}
+
+// Operation returns an operation that clients can call.
+func (c *Caller) Operation(name string) (*Operation, error) {
+	op := c.broker.operations[name]
+	if op == nil || !op.Public() {
+		return nil, fault.New(fault.InvalidRequest, "this server has no operation %q", name)
+	}
+	return op, nil
+}
+
+// Invoke is like [Call] for the JSON of a client, which it pays for and validates. It returns the result as JSON.
+func (op *Operation) Invoke(c *Caller, encoded []byte) ([]byte, error) {
+	if !op.AboutNode {
+		if err := cmp.Or(c.CheckMember(), c.Err); err != nil {
+			return nil, err
+		}
+	}
+	if err := c.Meter.Take(argument.Memory(encoded)); err != nil {
+		return nil, err
+	}
+	result, err := op.fromClient(c, encoded)
+	if err != nil {
+		return nil, err
+	}
+	return encode(result)
+}
+
+// Call runs an operation: on the leader if the operation says so, and otherwise on this node. It waits for an election like
+// [Caller.AwaitLeader], and never repeats an attempt that may have been applied.
+func Call[A, R any](c *Caller, op api.Op[A, R], a A) (result R, err error) {
+	if op.AboutNode {
+		result, _, err = attempt(c, op, a)
+		return result, err
+	}
+	var forwarded bool
+	err = c.AwaitLeader(func() (err error) {
+		result, forwarded, err = attempt(c, op, a)
+		return err
+	})
+	if err == nil && forwarded && api.Spec(op).Changes() {
+		// The client's next request to this node should see the change, which is committed even if the barrier fails.
+		_, _ = c.Barrier(leaderlessAfter)
+	}
+	return result, err
+}
+
+// attempt is like [Call], but does not wait for an election. forwarded reports that this node may not have the operation's entries yet.
+func attempt[A, R any](c *Caller, op api.Op[A, R], a A) (result R, forwarded bool, err error) {
+	b := c.broker
+	if op.OnLeader {
+		err = cmp.Or(c.Err, c.CheckLeader())
+	}
+	switch {
+	case err == nil:
+		result, err = b.operations[op.Name].handler.(func(*Caller, A) (R, error))(c, a)
+	case fault.Of(err).Leader != "":
+		forwarded = true
+		err = c.forward(b.Limits.Aborted, b.Cluster.Leader(), op.Name, a, &result)
+	}
+	return result, forwarded, b.Fault(err)
+}

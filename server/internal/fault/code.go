@@ -1,0 +1,61 @@
+package fault
+
+import "github.com/zue-log/zue/net/wire"
+
+// codes has the code for each kind of fault that a client of Zue's protocol can react to.
+var codes = map[Kind]wire.Code{
+	QuorumFailed:       wire.CodeQuorumFailed,
+	Timeout:            wire.CodeReplicationTimeout,
+	NotLeader:          wire.CodeNotLeader,
+	NotEnoughReplicas:  wire.CodeInsufficientISR,
+	BucketUnavailable:  wire.CodeOverloaded,
+	Overloaded:         wire.CodeOverloaded,
+	DiskFull:           wire.CodeLogFull,
+	ChangeRefused:      wire.CodeChangeRefused,
+	InvalidRequest:     wire.CodeInvalidMessage,
+	InvalidRecord:      wire.CodeInvalidMessage,
+	Checksum:           wire.CodeInvalidMessage,
+	NoKey:              wire.CodeSerialization,
+	InvalidTimestamp:   wire.CodeSerialization,
+	TooLarge:           wire.CodeSerialization,
+	OutOfRange:         wire.CodeInvalidOffset,
+	SearchTooLong:      wire.CodeUnknown,
+	NoRecord:           wire.CodeRecordNotFound,
+	NotAtEnd:           wire.CodeOffsetMismatch,
+	UnknownTopic:       wire.CodeUnknownTopic,
+	UnknownTopicID:     wire.CodeUnknownTopic,
+	TopicExists:        wire.CodeTopicExists,
+	Importing:          wire.CodeInvalidTopic,
+	InvalidTopic:       wire.CodeInvalidTopic,
+	InvalidPartitions:  wire.CodeInvalidTopic,
+	InvalidSetting:     wire.CodeInvalidTopic,
+	UnknownProducer:    wire.CodeUnknownProducer,
+	ProducerFenced:     wire.CodeProducerFenced,
+	SequenceGap:        wire.CodeSequenceGap,
+	DuplicateForgotten: wire.CodeDuplicateForgotten,
+	TLSRequired:        wire.CodeTLSRequired,
+	Unauthenticated:    wire.CodeUnauthenticated,
+	TopicForbidden:     wire.CodeForbidden,
+	ClusterForbidden:   wire.CodeForbidden,
+	InvalidUser:        wire.CodeInvalidUser,
+	UnknownUser:        wire.CodeUnknownUser,
+
+	GroupForbidden:           wire.CodeForbidden,
+	TransactionalIDForbidden: wire.CodeForbidden,
+	NotCoordinator:           wire.CodeQuorumFailed,
+	CoordinatorUnavailable:   wire.CodeQuorumFailed,
+	InvalidGroup:             wire.CodeInvalidMessage,
+	UnknownGroup:             wire.CodeUnknownGroup,
+	UnknownTransactionalID:   wire.CodeUnknownGroup,
+	GroupNotEmpty:            wire.CodeGroupNotEmpty,
+	Subscribed:               wire.CodeGroupNotEmpty,
+	CommitTooLarge:           wire.CodeChangeRefused,
+}
+
+// Code returns the error code of a kind in Zue's protocol, and in the results of operations.
+func (k Kind) Code() wire.Code {
+	if code, known := codes[k]; known {
+		return code
+	}
+	return wire.CodeIOError
+}

@@ -1,0 +1,239 @@
+package web
+
+import (
+	"cmp"
+	"encoding/json"
+	"maps"
+	"net/http"
+	"net/url"
+	"reflect"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/zue-log/zue/internal/recordtext"
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/fault"
+)
+
+// staleParameter is the name of [Consistency.Stale] in a query.
+const staleParameter = "stale"
+
+// route serves an operation of the broker's table. It collects the argument from the path, and from the query or the body.
+type route struct {
+	*broker.Operation
+	method, path string
+}
+
+func routeOf(op *broker.Operation) route {
+	method, path, _ := strings.Cut(op.HTTP, " ")
+	return route{op, method, path}
+}
+
+func (r route) hasBody() bool { return r.method == http.MethodPost || r.method == http.MethodPatch }
+
+func (r route) inPath(member string) bool { return strings.Contains(r.path, "{"+member+"}") }
+
+// readsOwnCopy reports whether the result comes from this node's copy of the log, which may lag.
+func (r route) readsOwnCopy() bool { return !r.Changes() && !r.OnLeader && !r.AboutNode }
+
+func (r route) hasResult() bool { return r.Result != reflect.TypeFor[api.None]() }
+
+// alias returns the query parameter that can stand for a member in the path, or "". Names such as ".." need one, because browsers
+// remove them from a path.
+func (r route) alias(member string) string { return r.Schema().Fields[member].Tag.Get("alias") }
+
+// status returns the status of a success.
+func (r route) status() int {
+	switch {
+	case r.Creates != "":
+		return http.StatusCreated
+	case r.hasResult():
+		return http.StatusOK
+	}
+	return http.StatusNoContent
+}
+
+// ServeHTTP implements http.Handler.
+func (r route) ServeHTTP(_ http.ResponseWriter, request *http.Request) {
+	x := sessionOf(request.Context())
+	x.failure = r.serve(x)
+}
+
+func (r route) serve(x *session) error {
+	if err := x.checkInput(); err != nil {
+		return err
+	}
+	members, err := r.bodyMembers(x.body)
+	if err != nil {
+		return err
+	}
+	if err := r.addParameters(members, x.request); err != nil {
+		return err
+	}
+	if err := r.prepare(x, members); err != nil {
+		return err
+	}
+	encoded, err := json.Marshal(members)
+	if err != nil {
+		return err
+	}
+	x.caller.External = x.External()
+	result, err := r.Invoke(&x.caller, encoded)
+	if err != nil {
+		return err
+	}
+	if r.Creates != "" {
+		x.out.header.Set("Location", r.location(members))
+	}
+	x.out.WriteHeader(r.status())
+	if r.hasResult() {
+		x.out.header.Set("Content-Type", jsonType)
+		_, _ = x.out.Write(append(result, '\n')) // see response
+	}
+	return nil
+}
+
+// prepare applies the rules that only HTTP has: a server may be read-only, and a client cannot send a barrier itself.
+func (r route) prepare(x *session, members map[string]json.RawMessage) error {
+	if r.readsOwnCopy() {
+		stale := cmp.Or(x.request.URL.Query().Get(staleParameter), "false")
+		if stale != "true" && stale != "false" {
+			return fault.New(fault.InvalidRequest, "query.%s: must be true or false", staleParameter)
+		}
+		return x.catchUp(Consistency{Stale: stale == "true"})
+	}
+	if !r.Changes() || string(members["dry_run"]) == "true" { // an operation without dry runs refuses the member
+		return nil
+	}
+	if err := x.checkWritable(); err != nil {
+		return err
+	}
+	return x.caller.AwaitCurrent() // so a node that is cut off can say that nothing was applied
+}
+
+// bodyMembers returns the members of a body, which may be empty.
+func (r route) bodyMembers(body []byte) (map[string]json.RawMessage, error) {
+	members := map[string]json.RawMessage{}
+	if len(body) == 0 {
+		return members, nil
+	}
+	if len(body) > maxChangeBytes {
+		return nil, fault.New(fault.TooLarge, "the body of this request can have at most %d bytes", maxChangeBytes)
+	}
+	if err := recordtext.Decode(body, &members); err != nil {
+		return nil, fault.New(fault.InvalidRequest, "the body %w", err)
+	}
+	if members == nil {
+		return nil, fault.New(fault.InvalidRequest, "the body must be a JSON object")
+	}
+	return members, nil
+}
+
+// addParameters adds the members that the path and the query have.
+func (r route) addParameters(members map[string]json.RawMessage, request *http.Request) error {
+	query, properties := request.URL.Query(), r.Schema().Properties
+	for name, schema := range properties {
+		if !r.inPath(name) {
+			continue
+		}
+		if members[name] != nil {
+			return fault.New(fault.InvalidRequest, "body.%s: belongs in the path", name)
+		}
+		text := request.PathValue(name)
+		if alias := r.alias(name); alias != "" && query.Has(alias) {
+			if text != "-" {
+				return fault.New(contradiction, "both the path and the query name a %s: write - in the path", name)
+			}
+			text = query.Get(alias)
+			query.Del(alias)
+		}
+		members[name] = parameterJSON(schema, text)
+	}
+	if r.readsOwnCopy() {
+		query.Del(staleParameter)
+	}
+	for name := range query {
+		if r.hasBody() || properties[name] == nil || r.inPath(name) {
+			return fault.New(fault.InvalidRequest, "query.%s: unknown query parameter", name)
+		}
+		members[name] = parameterJSON(properties[name], query.Get(name))
+	}
+	return nil
+}
+
+// literal matches the booleans and integers of JSON.
+var literal = regexp.MustCompile(`^(true|false|0|-?[1-9]\d*)$`)
+
+// parameterJSON returns the JSON for the text of a parameter. A text that does not fit the schema becomes a string, which the
+// validation then refuses.
+func parameterJSON(schema *huma.Schema, text string) json.RawMessage {
+	var value any = text
+	switch {
+	case schema.Type == huma.TypeArray:
+		var elements []json.RawMessage
+		for element := range strings.SplitSeq(text, ",") {
+			elements = append(elements, parameterJSON(schema.Items, element))
+		}
+		value = elements
+	case schema.Type != huma.TypeString && literal.MatchString(text):
+		return json.RawMessage(text)
+	}
+	encoded, _ := json.Marshal(value) // it is a string, or valid JSON
+	return encoded
+}
+
+// location returns the path of the resource that a request has created.
+func (r route) location(members map[string]json.RawMessage) string {
+	parent, member, _ := strings.Cut(strings.TrimSuffix(r.Creates, "}"), "{")
+	var name string
+	_ = json.Unmarshal(members[member], &name) // the operation has accepted it
+	return parent + url.PathEscape(name)
+}
+
+// describe returns the OpenAPI description of the route, and adds the schemas to which it refers to a registry.
+func (r route) describe(registry huma.Registry) *huma.Operation {
+	success := &huma.Response{Description: http.StatusText(r.status())}
+	if r.hasResult() {
+		success.Content = map[string]*huma.MediaType{jsonType: {Schema: registry.Schema(r.Result, true, "")}}
+	}
+	op := &huma.Operation{
+		Method: r.method, Path: r.path, OperationID: r.Name, Summary: r.Summary,
+		Responses: map[string]*huma.Response{strconv.Itoa(r.status()): success},
+	}
+	addParameter := func(in, name, doc string, required bool, schema *huma.Schema) {
+		schema.Nullable = false
+		op.Parameters = append(op.Parameters, &huma.Param{In: in, Name: name, Description: doc, Required: required, Schema: schema, Explode: new(false)})
+	}
+	whole := huma.SchemaFromType(registry, r.Argument)
+	body := &huma.Schema{Type: huma.TypeObject, AdditionalProperties: false, Properties: map[string]*huma.Schema{}}
+	for _, name := range slices.Sorted(maps.Keys(whole.Properties)) {
+		schema, required := whole.Properties[name], slices.Contains(whole.Required, name)
+		switch {
+		case r.inPath(name):
+			addParameter("path", name, schema.Description, true, schema)
+			if alias := r.alias(name); alias != "" {
+				addParameter("query", alias, "The "+name+", if the path has - in its place. Browsers remove the names . and .. from a path.", false, schema)
+			}
+		case !r.hasBody():
+			addParameter("query", name, schema.Description, required, schema)
+		case required:
+			body.Properties[name] = schema
+			body.Required = append(body.Required, name)
+		default:
+			body.Properties[name] = &huma.Schema{AnyOf: []*huma.Schema{schema, {Type: "null"}}}
+		}
+	}
+	if r.readsOwnCopy() {
+		schema := huma.SchemaFromField(registry, reflect.TypeFor[Consistency]().Field(0), "")
+		addParameter("query", staleParameter, schema.Description, false, schema)
+	}
+	if r.hasBody() {
+		op.RequestBody = &huma.RequestBody{Required: len(body.Required) > 0, Content: map[string]*huma.MediaType{jsonType: {Schema: body}}}
+	}
+	return op
+}
