@@ -9,6 +9,7 @@ type request struct {
 	size   int       // of the frame, for MaxInFlightBytes
 	encode func(dst []byte) ([]byte, error)
 
+	once     bool // it must not be sent again if it may have been processed
 	repeated bool // set by do if a failed attempt may have been processed
 }
 

@@ -215,7 +215,7 @@ func do[T any](ctx context.Context, l *link, r *request, parse func([]byte) (T, 
 			}
 			l = l.client.lead
 		}
-		if !l.client.worthRetrying(err) {
+		if !l.client.worthRetrying(err) || r.once && r.repeated {
 			if errors.Is(err, ErrElsewhere) {
 				l.leave(cn, err) // so that the next request goes to the leader
 			}

@@ -10,8 +10,8 @@ import (
 // Call runs one of the administrative operations that package api declares, on the leader if the operation needs it. Many operations
 // also have a method of [Client].
 //
-// Call retries until ctx ends, also if a response was lost. All errors are [*OpError]s. Those of a change have [ErrMaybeApplied] if any
-// attempt may have been processed.
+// Call retries until ctx ends, also if a response was lost, unless an [api.Repeater] forbids that. All errors are [*OpError]s. Those of
+// a change have [ErrMaybeApplied] if any attempt may have been processed.
 func Call[A, R any](ctx context.Context, c *Client, op api.Op[A, R], argument A) (R, error) {
 	return callAs(ctx, c, subject{op: Op(op.Name)}, op, argument)
 }
@@ -27,6 +27,9 @@ func callAs[A, R any](ctx context.Context, c *Client, s subject, op api.Op[A, R]
 		return result, err
 	}
 	if api.Spec(op).Changes() {
+		if a, ok := any(argument).(api.Repeater); ok {
+			r.once = !a.Repeatable()
+		}
 		return doChange(ctx, l, r, op.Result)
 	}
 	return do(ctx, l, r, op.Result)

@@ -229,7 +229,7 @@ func TestAPIRefusals(t *testing.T) {
 		{404, "GET /v1/records?topics=two,default&partition=1", ``, "default has only"},
 		{409, "POST /v1/topics", `{"name":"two"}`, "topic-exists"},
 		{422, "PATCH /v1/topics/two", `{"partitions":3,"settings":{"retention.ms":"soon"}}`, "retention.ms"},
-		{404, "GET /v1/groups/none", ``, "there is no group"},
+		{404, "GET /v1/groups/none", ``, "does not exist"},
 		{404, "GET /v1/none", ``, "openapi.json"},
 		{405, "PUT /v1/topics", ``, "GET, HEAD, POST"},
 		{413, "GET /v1/topics?search=" + strings.Repeat("a", 20_000), ``, "the URL and the headers"},
@@ -365,6 +365,10 @@ func TestAPIRights(t *testing.T) {
 			{"GET /v1/topics/theirs", "", ""},
 			{"PATCH /v1/topics/mine", `{"settings":{"retention.ms":null}}`, ""},
 			{"GET /v1/groups/secret", "", ""},
+			{"GET /v1/groups/secret/settings", "", ""},
+			{"PATCH /v1/groups/g/settings", `{}`, ""},
+			{"POST /v1/groups/g/reset", `{"to_group":"secret","dry_run":true}`, ""},
+			{"POST /v1/groups/g/reset", `{"offsets":[{"topic":"theirs","partition":0,"offset":0}],"dry_run":true}`, ""},
 			{"POST /v1/groups/g/reset", `{"to":"start","topic":"mine"}`, "reader"},
 			{"POST /v1/groups/g/reset", `{"to":"start"}`, ""},
 			{"POST /v1/groups/g/reset", `{"to":"start","topic":"theirs","dry_run":true}`, ""},
@@ -378,6 +382,9 @@ func TestAPIRights(t *testing.T) {
 		}
 		a.as("writer").want(http.StatusForbidden, "POST /v1/topics/none/records", `{`+record+`}`)
 		a.as("writer").want(http.StatusForbidden, "DELETE /v1/topics/mine", "")
+		for _, route := range []string{"DELETE /v1/groups/g", "DELETE /v1/groups/g/offsets/theirs", "POST /v1/transactions/any/abort"} {
+			a.as("reader").want(http.StatusForbidden, route, "")
+		}
 		a.as("writer").want(http.StatusForbidden, "POST /v1/topics", `{"name":"new"}`)
 		for _, path := range []string{"/v1/groups", "/v1/groups/g", "/v1/topics", "/v1/users"} {
 			require.NotRegexp(t, "theirs|secret|root", a.as("reader").want(http.StatusOK, "GET "+path, ""))
@@ -497,10 +504,21 @@ func TestAPIGroups(t *testing.T) {
 	require.NoError(t, kadm.NewClient(kafkaClient(t, c.nodes[0].addr)).CommitAllOffsets(t.Context(), name, offsets))
 	require.JSONEq(t, `{"count":1,"groups":[{"name":"a/b c","type":"classic","state":"Empty","members":0,"lag":2,"topics":["t"]}]}`, a.want(http.StatusOK, "GET /v1/groups?topic=t&search=B", ""))
 	require.JSONEq(t, `{"count":0,"groups":[]}`, a.want(http.StatusOK, "GET /v1/groups?topic=default", ""))
-	for to, want := range map[string][2]int{"start": {0, 0}, "end": {3, 1}, "2": {2, 1}, "1970-01-01T00:00:02Z": {1, 1}} {
+	for to, want := range map[string][2]int{"start": {0, 0}, "end": {3, 1}, "1": {1, 1}, "1970-01-01T00:00:02Z": {1, 1}} {
 		require.JSONEq(t, fmt.Sprintf(`{"offsets":[{"topic":"t","partition":0,"from":1,"to":%d},{"topic":"t","partition":1,"from":null,"to":%d}]}`, want[0], want[1]),
 			a.want(http.StatusOK, "POST "+path+"/reset", `{"dry_run":true,"to":"`+to+`"}`))
 	}
+	require.Contains(t, a.want(http.StatusConflict, "POST "+path+"/reset", `{"to":"2"}`), "offset 2 of t/1")
+	for _, body := range []string{`{}`, `{"to":"soon"}`, `{"to":"end","shift":1}`, `{"to":"end","share":true}`} {
+		a.want(http.StatusUnprocessableEntity, "POST "+path+"/reset", body)
+	}
+	a.want(http.StatusNoContent, "PATCH "+path+"/settings", `{"settings":{"share.delivery.count.limit":"7","share.isolation.level":null}}`)
+	require.Contains(t, a.want(http.StatusOK, "GET "+path+"/settings", ""), `"value":"7"`)
+	a.want(http.StatusOK, "POST /v1/groups/other/reset", `{"to_group":"a/b c","create":true}`)
+	require.Contains(t, a.want(http.StatusOK, "GET /v1/groups?after=b", ""), `{"count":1,"groups":[{"name":"other"`)
+	a.want(http.StatusNoContent, "DELETE /v1/groups/other", "")
+	require.JSONEq(t, `{"count":0,"transactions":[]}`, a.want(http.StatusOK, "GET /v1/transactions", ""))
+	a.want(http.StatusNotFound, "POST /v1/transactions/none/abort", "")
 	a.want(http.StatusOK, "POST "+path+"/reset", `{"to":"start"}`)
 	require.Contains(t, a.want(http.StatusOK, "GET "+path, ""), `"lag":4,"members":[],"offsets":[{"topic":"t","partition":0,"offset":0,"end":3,"lag":3},`)
 

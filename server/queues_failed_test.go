@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	netapi "github.com/zue-log/zue/net/api"
+
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 
@@ -20,8 +22,8 @@ import (
 
 const longLocks = "share.record.lock.duration.ms=3600000"
 
-func (a *api) redrive() coordinator.FailedJobs {
-	return decoded[coordinator.FailedJobs](a.t, a.want(http.StatusOK, "POST /v1/queues/g/redrive", "{}"))
+func (a *api) redrive() netapi.FailedJobs {
+	return decoded[netapi.FailedJobs](a.t, a.want(http.StatusOK, "POST /v1/queues/g/redrive", "{}"))
 }
 
 func TestReleaseWithADelay(t *testing.T) {
@@ -89,7 +91,7 @@ func TestRedrive(t *testing.T) {
 	before.AddOffset("jobs", 0, 1, -1)
 	_, err := kadm.NewClient(k).DeleteRecords(t.Context(), before)
 	require.NoError(t, err)
-	var results [4]coordinator.FailedJobs
+	var results [4]netapi.FailedJobs
 	var redrives sync.WaitGroup
 	for i := range results {
 		redrives.Go(func() { results[i] = a.redrive() })

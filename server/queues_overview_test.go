@@ -8,11 +8,12 @@ import (
 	"testing"
 	"time"
 
+	netapi "github.com/zue-log/zue/net/api"
+
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/tests/harness"
 )
@@ -37,7 +38,7 @@ func TestQueueOverview(t *testing.T) {
 	described := a.want(http.StatusOK, "GET /v1/groups/g", "")
 	require.Contains(t, described, `"offset":1,"end":4,"lag":3,"queue":{"locked":1,"delayed":0,"dropped":0,"unwritten_dead_letters":1,`)
 	const day = 24 * 3600
-	require.Equal(t, 5, int(*decoded[coordinator.Group](t, described).Offsets[0].Queue.Age/day), "the second record of the batch")
+	require.Equal(t, 5, int(*decoded[netapi.Group](t, described).Offsets[0].Queue.Age/day), "the second record of the batch")
 	metrics := newAPI(t, led.addr).want(http.StatusOK, "GET /metrics", "")
 	for _, line := range []string{
 		`zue_group_lag_records{group="g",topic="jobs"} 3`, `zue_group_position_records{group="g",topic="jobs"} 1`,

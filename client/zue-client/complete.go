@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"github.com/twmb/franz-go/pkg/kadm"
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
@@ -105,13 +104,15 @@ func (a *app) topicNames() completer {
 }
 
 func (a *app) groupNames() completer {
-	return a.fromServer(func(ctx context.Context, s server) []string {
-		c, err := a.dialKafka(ctx, s)
-		if err != nil {
+	return a.fromServer(func(ctx context.Context, s server) (names []string) {
+		_ = a.withClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error {
+			for g, err := range c.Groups(ctx, "") {
+				if err == nil {
+					names = append(names, g.Name)
+				}
+			}
 			return nil
-		}
-		defer c.Close()
-		listed, _ := kadm.NewClient(c).ListGroups(ctx)
-		return listed.Groups()
+		})
+		return names
 	})
 }

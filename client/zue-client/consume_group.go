@@ -241,3 +241,24 @@ func (c *consumer) commit(ctx context.Context, kafka *kgo.Client, ranges []offse
 	}
 	return nil
 }
+
+// explainGroup names the group, and says what to do.
+func explainGroup(name string, err error) error {
+	switch {
+	case errors.Is(err, kerr.GroupAuthorizationFailed):
+		return fmt.Errorf("the user may not use group %q: %s", name, hintRights)
+	case errors.Is(err, kerr.InconsistentGroupProtocol):
+		return fmt.Errorf("cannot join group %q: it is a share group, or its members use none of the assignors range, roundrobin and sticky: "+
+			"stop them first, or use another group", name)
+	}
+	return fmt.Errorf("group %q: %w", name, err)
+}
+
+// uncertain marks the error of a change in Kafka's protocol, unless the server has refused it. A coordinator that loses its
+// leadership after the change returns a retriable error.
+func uncertain(err error) error {
+	if refusal, ok := errors.AsType[*kerr.Error](err); ok && !refusal.Retriable {
+		return err
+	}
+	return maybeApplied{err}
+}

@@ -3,32 +3,14 @@ package main
 import (
 	"context"
 	"fmt"
-	"net/http"
-	"net/url"
 
 	"github.com/spf13/cobra"
-	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
 )
-
-// failedJobs is the response of the HTTP API to the requests about failed jobs.
-type failedJobs struct {
-	Jobs, Removed jobList
-	Unlisted      uint64
-	Unwritten     int `json:"unwritten_dead_letters"`
-}
-
-type jobList struct {
-	Count      uint64
-	Partitions []struct {
-		Topic     string
-		Partition int32
-		Ranges    []jobRange
-	}
-}
 
 // jobRange has consecutive failed jobs. It is a line of the output.
 type jobRange struct {
@@ -38,12 +20,6 @@ type jobRange struct {
 	First     uint64 `json:"first"`
 	Last      uint64 `json:"last"`
 	State     string `json:"state"`
-}
-
-// jobSelection is the body of a request that changes failed jobs.
-type jobSelection struct {
-	Topic        string `json:"topic,omitempty"`
-	DeadLettered bool   `json:"dead_lettered,omitempty"`
 }
 
 // addJobTopicFlag adds --topic. An empty value is refused, because an unset variable in a script must not select all topics.
@@ -75,30 +51,31 @@ A job stays in the list until "group redrive" delivers it again, or "group forge
   zue-client group failed resize --json`,
 		Args: cobra.ArbitraryArgs, ValidArgsFunction: positions(a.groupNames()),
 		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
-			return a.listFailedJobs(cmd.Context(), s, args, topic)
+			return a.withLeader(cmd.Context(), s, func(_ context.Context, c *client.Client) error {
+				return a.listFailedJobs(cmd.Context(), c, args, topic) // each group gets its own timeout
+			})
 		}),
 	}
 	a.addJobTopicFlag(cmd, &topic)
 	return cmd
 }
 
-func (a *app) listFailedJobs(ctx context.Context, s server, groups []string, topic string) (err error) {
+func (a *app) listFailedJobs(ctx context.Context, c *client.Client, groups []string, topic string) error {
 	if len(groups) == 0 {
-		if groups, err = a.shareGroupNames(ctx, s); err != nil {
-			return fmt.Errorf("list the share groups: %w", err)
+		for g, err := range c.Groups(a.limit(ctx), "") {
+			if err != nil {
+				return err
+			}
+			if g.Type == api.ShareGroup {
+				groups = append(groups, g.Name)
+			}
 		}
 	}
-	operation := "failed"
-	if topic != "" {
-		operation += "?topic=" + url.QueryEscape(topic)
-	}
-	api := a.newHTTPClient(s)
-	defer api.close()
 	var ranges []jobRange
 	complete := true
 	for _, group := range groups {
-		var response failedJobs
-		if err := api.call(ctx, httpCall{method: http.MethodGet, path: queuePath(group, operation), answer: &response}); err != nil {
+		response, err := c.FailedJobs(a.limit(ctx), api.JobQuery{Group: group, Topic: topic})
+		if err != nil {
 			return fmt.Errorf("list the failed jobs of group %q: %w", group, err)
 		}
 		a.warnOfUnlisted(group, &response)
@@ -115,17 +92,8 @@ func (a *app) listFailedJobs(ctx context.Context, s server, groups []string, top
 	return a.printList(jobTable(ranges), items)
 }
 
-func (a *app) shareGroupNames(ctx context.Context, s server) (names []string, err error) {
-	err = a.withKafka(ctx, s, func(ctx context.Context, c *kgo.Client) error {
-		listed, err := kadm.NewClient(c).ListGroupsByType(ctx, []string{shareType})
-		names = listed.Groups()
-		return err
-	})
-	return names, err
-}
-
 // warnOfUnlisted warns of the failed jobs that a response only counts.
-func (a *app) warnOfUnlisted(group string, response *failedJobs) {
+func (a *app) warnOfUnlisted(group string, response *api.FailedJobs) {
 	if response.Unwritten > 0 {
 		a.warn("group %q has not written %s yet, and cannot list or redrive these jobs until then: check that its dead-letter topic exists",
 			group, units.Count(response.Unwritten, "dead letter"))
@@ -136,7 +104,7 @@ func (a *app) warnOfUnlisted(group string, response *failedJobs) {
 }
 
 // jobRanges returns the ranges of a list, and warns if the server has left some out.
-func (a *app) jobRanges(group string, list jobList) []jobRange {
+func (a *app) jobRanges(group string, list api.JobList) []jobRange {
 	ranges := []jobRange{}
 	missing := list.Count
 	for _, p := range list.Partitions {
@@ -165,8 +133,8 @@ func jobTable(ranges []jobRange) string {
 }
 
 func (a *app) redriveCommand() *cobra.Command {
-	var selection jobSelection
-	cmd := &cobra.Command{
+	var topic string
+	cmd := a.admin(&cobra.Command{
 		Use:   "redrive <group>",
 		Short: "Deliver the dead-lettered and dropped jobs of a share group again",
 		Long: `redrive makes the original records of the jobs that "group failed" lists pending again, for this group only. Their
@@ -178,16 +146,15 @@ changes the dead-letter topic, so all dead letters stay. The group has no jobs o
 		Example: `  zue-client group redrive resize
   zue-client group redrive resize --topic images`,
 		Args: wantArgs("group"), ValidArgsFunction: positions(a.groupNames()),
-		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
-			return a.redrive(cmd.Context(), s, args[0], selection)
-		}),
-	}
-	a.addJobTopicFlag(cmd, &selection.Topic)
+	}, func(ctx context.Context, c *client.Client, args []string) error {
+		return a.redrive(ctx, c, args[0], topic)
+	})
+	a.addJobTopicFlag(cmd, &topic)
 	return cmd
 }
 
-func (a *app) redrive(ctx context.Context, s server, group string, selection jobSelection) error {
-	response, err := a.changeFailedJobs(ctx, s, group, "redrive", selection)
+func (a *app) redrive(ctx context.Context, c *client.Client, group, topic string) error {
+	response, err := c.RedriveJobs(ctx, api.JobQuery{Group: group, Topic: topic})
 	if err != nil {
 		return err
 	}
@@ -205,7 +172,7 @@ func (a *app) redrive(ctx context.Context, s server, group string, selection job
 }
 
 func (a *app) forgetJobsCommand() *cobra.Command {
-	var selection jobSelection
+	var selection api.JobsToForget
 	var yes bool
 	cmd := &cobra.Command{
 		Use:   "forget <group>",
@@ -220,36 +187,19 @@ the alert stop reporting them. It changes no topic.`,
 			if err := a.confirm(cmd.Context(), s, yes, "forget failed jobs of group "+group); err != nil {
 				return err
 			}
-			response, err := a.changeFailedJobs(cmd.Context(), s, group, "forget", selection)
-			if err != nil {
-				return err
-			}
-			text := fmt.Sprintf("group %s has forgotten %s\n", printable(group), units.Count(response.Jobs.Count, "job"))
-			return a.print(text, map[string]any{"group": group, "forgotten": response.Jobs.Count})
+			selection.Group = group
+			return a.withLeader(cmd.Context(), s, func(ctx context.Context, c *client.Client) error {
+				response, err := c.ForgetJobs(ctx, selection)
+				if err != nil {
+					return err
+				}
+				text := fmt.Sprintf("group %s has forgotten %s\n", printable(group), units.Count(response.Jobs.Count, "job"))
+				return a.print(text, map[string]any{"group": group, "forgotten": response.Jobs.Count})
+			})
 		}),
 	}
 	a.addJobTopicFlag(cmd, &selection.Topic)
 	cmd.Flags().BoolVar(&selection.DeadLettered, "dead-lettered", false, "also forget the jobs that have dead letters")
 	addYes(cmd, &yes)
 	return cmd
-}
-
-func (a *app) changeFailedJobs(ctx context.Context, s server, group, operation string, selection jobSelection) (response failedJobs, err error) {
-	api := a.newHTTPClient(s)
-	defer api.close()
-	interrupted := false
-	err = api.call(ctx, httpCall{
-		method: http.MethodPost, path: queuePath(group, operation), body: selection, answer: &response, wait: a.timeout,
-		onFailure: func() { interrupted = true },
-	})
-	if err != nil && interrupted {
-		err = maybeApplied{err}
-	}
-	if err != nil {
-		return response, fmt.Errorf("%s the failed jobs of group %q: %w", operation, group, err)
-	}
-	if interrupted {
-		a.warn("the request had to be repeated, so the count may leave out the jobs of the first attempt")
-	}
-	return response, nil
 }

@@ -1,12 +1,10 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
-	"math"
 	"os"
 	"slices"
 	"strconv"
@@ -14,22 +12,19 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
 
+	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/net/wire"
 )
 
-// resetOptions are the flags of "group reset". Exactly one of the first four is set.
+// resetOptions are the flags of "group reset".
 type resetOptions struct {
-	to, toGroup, toFile string
-	shift               int64
-
-	partitions            []int32 // nil: all
-	dryRun, create, share bool
-
-	fromFile kadm.Offsets // the content of toFile
+	api.Reset
+	shift  int64
+	toFile string
 }
 
 func (a *app) resetGroupCommand() *cobra.Command {
@@ -52,8 +47,8 @@ offset on, also those that were done. It must have no locked records.`,
   zue-client group reset billing-v2 --to-group billing --create`,
 		Args: atLeast("group"),
 		PreRunE: func(cmd *cobra.Command, _ []string) (err error) {
-			if err = o.check(cmd); err == nil && o.toFile != "" {
-				o.fromFile, err = a.readOffsets(cmd.Context(), o.toFile) // before --timeout begins
+			if err = o.complete(cmd); err == nil && o.toFile != "" {
+				o.Offsets, err = a.readOffsets(cmd.Context(), o.toFile) // before --timeout begins
 			}
 			return err
 		},
@@ -63,25 +58,27 @@ offset on, also those that were done. It must have no locked records.`,
 			}
 			return a.topicNames().complete(cmd, args[1:], prefix)
 		},
-	}, func(ctx context.Context, c *kadm.Client, args []string) error {
-		return a.resetGroup(ctx, c, args[0], args[1:], o)
+	}, func(ctx context.Context, c *client.Client, args []string) error {
+		o.Group, o.Topics = args[0], args[1:]
+		return a.resetGroup(ctx, c, o.Reset)
 	})
 	flags := cmd.Flags()
-	flags.StringVar(&o.to, "to", "", "`place`: earliest, latest, an offset, a time such as 2026-01-05T10:00:00Z, or 2h for two hours ago")
+	flags.StringVar(&o.To, "to", "", "`place`: earliest, latest, an offset, a time such as 2026-01-05T10:00:00Z, or 2h for two hours ago")
 	flags.Int64Var(&o.shift, "shift", 0, "move each committed offset by this `number`; a negative one goes back")
-	flags.StringVar(&o.toGroup, "to-group", "", "take the offsets of this `group`")
+	flags.StringVar(&o.ToGroup, "to-group", "", "take the offsets of this `group`")
 	flags.StringVar(&o.toFile, "to-file", "", "take the offsets from this `file`, whose lines are: topic partition offset; - is standard input")
-	flags.Int32SliceVarP(&o.partitions, "partition", "p", nil, "change only the partitions with these `numbers`, such as 2 or 0,3")
+	flags.Int32SliceVarP(&o.Partitions, "partition", "p", nil, "change only the partitions with these `numbers`, such as 2 or 0,3")
 	flags.Lookup("partition").DefValue = "" // not shown in the help
-	flags.BoolVar(&o.dryRun, "dry-run", false, "only print the offsets")
-	flags.BoolVar(&o.create, "create", false, "create the group if it does not exist")
-	flags.BoolVar(&o.share, "share", false, "with --create, create a share group")
+	flags.BoolVar(&o.DryRun, "dry-run", false, "only print the offsets")
+	flags.BoolVar(&o.Create, "create", false, "create the group if it does not exist")
+	flags.BoolVar(&o.Share, "share", false, "with --create, create a share group")
 	completeFlag(cmd, "to", words("earliest", "latest"))
 	completeFlag(cmd, "to-group", a.groupNames())
 	return cmd
 }
 
-func (o *resetOptions) check(cmd *cobra.Command) error {
+// complete checks the flags, and turns them into the argument of the operation.
+func (o *resetOptions) complete(cmd *cobra.Command) error {
 	ways := slices.DeleteFunc([]string{"to", "shift", "to-group", "to-file"}, func(flag string) bool { return !cmd.Flags().Changed(flag) })
 	if len(ways) != 1 || cmd.Flags().Lookup(ways[0]).Value.String() == "" {
 		return program.Usagef("needs exactly one of --to, --shift, --to-group and --to-file")
@@ -89,20 +86,19 @@ func (o *resetOptions) check(cmd *cobra.Command) error {
 	if err := needs(cmd, "share", "create"); err != nil {
 		return err
 	}
-	o.to = cmp.Or(map[string]string{"start": "earliest", "end": "latest"}[o.to], o.to) // rpk's words
-	if _, isTime := o.toTime(); o.to == "" || o.to == "earliest" || o.to == "latest" || isTime {
+	if ways[0] == "shift" {
+		o.Shift = &o.shift
+	}
+	_, notAnOffset := strconv.ParseUint(o.To, 10, 63)
+	if notAnOffset == nil || slices.Contains([]string{"", api.Earliest, api.Latest, "start", "end"}, o.To) {
 		return nil
 	}
-	if _, err := strconv.ParseUint(o.to, 10, 63); err != nil {
-		return program.Usagef("--to %q: must be earliest, latest, an offset, a time such as 2026-01-05T10:00:00Z, or a duration before now such as 2h", o.to)
+	at, err := units.ParseTime(o.To) // here, because the server does not know the user's time zone
+	if err != nil {
+		return program.Usagef("--to %q: must be earliest, latest, an offset, a time such as 2026-01-05T10:00:00Z, or a duration before now such as 2h", o.To)
 	}
+	o.To = at.UTC().Format(time.RFC3339Nano)
 	return nil
-}
-
-// toTime returns the time of --to, if it is one.
-func (o *resetOptions) toTime() (time.Time, bool) {
-	t, err := units.ParseTime(o.to)
-	return t, err == nil && o.to != "0" // which is also a duration
 }
 
 // resetOffset is a partition in the output of reset. Old is -1 if the group has committed no offset.
@@ -113,211 +109,41 @@ type resetOffset struct {
 	New       int64  `json:"new"`
 }
 
-func (a *app) resetGroup(ctx context.Context, c *kadm.Client, group string, topics []string, o resetOptions) error {
-	old, err := committedOffsets(ctx, c, group)
-	if errors.Is(err, kerr.GroupIDNotFound) && !o.create {
-		return fmt.Errorf("%w; --create creates it", explainGroup(group, err))
-	} else if err != nil && !errors.Is(err, kerr.GroupIDNotFound) {
-		return explainGroup(group, err)
-	}
-	commit := commitOffsets
-	switch exists := err == nil; {
-	case !exists && o.share, exists && isShareGroup(ctx, c, group):
-		commit = moveQueues
-	case o.share:
-		return fmt.Errorf("group %q exists, and is not a share group: delete it, or use another name", group)
-	}
-	given := old
+func (a *app) resetGroup(ctx context.Context, c *client.Client, r api.Reset) error {
+	result, err := c.ResetGroup(ctx, r)
 	switch {
-	case o.toGroup != "":
-		if given, err = committedOffsets(ctx, c, o.toGroup); err != nil {
-			return explainGroup(o.toGroup, err)
-		}
-	case o.toFile != "":
-		given = o.fromFile
-	}
-	if len(topics) == 0 {
-		topics = given.TopicsSet().Topics()
-	}
-	offsets, err := o.newOffsets(ctx, c, topics, given)
-	if err != nil {
-		return fmt.Errorf("nothing was changed: %w", err)
-	}
-	if err := checkReadable(ctx, c, offsets.TopicsSet().Topics()); err != nil {
-		return fmt.Errorf("nothing was changed: %w", err)
-	}
-	if o.dryRun {
-		return a.previewReset(ctx, c, group, old, offsets)
-	}
-	changed, err := commit(ctx, c, group, offsets)
-	if len(changed) == 0 {
+	case errors.Is(err, client.ErrMaybeApplied), isCode(err, wire.CodeGroupNotEmpty):
 		return err
-	}
-	if err != nil {
-		err = fmt.Errorf("changed only the offsets above: %w", err)
-	}
-	return cmp.Or(err, a.printReset(old, changed))
-}
-
-// checkReadable returns an error unless the user may read all topics. Kafka's protocol skips the forbidden topics of a commit and applies
-// the others, which would leave a group half reset.
-func checkReadable(ctx context.Context, c *kadm.Client, topics []string) error {
-	metadata, err := c.Metadata(kadm.WithAuthorizedOps(ctx), topics...)
-	if err != nil {
-		return fmt.Errorf("check the permissions on the topics: %w", err)
-	}
-	for _, t := range metadata.Topics.Sorted() {
-		if t.Err != nil {
-			return fmt.Errorf("topic %q: %w", t.Topic, t.Err)
+	case isCode(err, wire.CodeUnknownGroup) && !r.Create:
+		if _, missing := c.Group(ctx, r.Group); missing == nil { // the refusal is about --to-group
+			return err
 		}
-		if !slices.Contains(t.AuthorizedOperations, kadm.OpRead) {
-			return fmt.Errorf("the user may not read topic %q: %s", t.Topic, hintRights)
-		}
+		return fmt.Errorf("%w; --create creates it", plainRefusal(err))
+	case err != nil:
+		return fmt.Errorf("nothing was changed: %w", plainRefusal(err))
 	}
-	return nil
-}
-
-// previewReset prints the result of --dry-run, and says if the group would refuse the reset.
-func (a *app) previewReset(ctx context.Context, c *kadm.Client, group string, old, offsets kadm.Offsets) error {
-	found, _ := probeGroup(ctx, c, group) // with --create, it may not exist
-	if len(found.permitted) > 0 && !slices.Contains(found.permitted, kadm.OpRead) {
-		return explainGroup(group, kerr.GroupAuthorizationFailed)
+	if result.HasMembers {
+		a.warn("group %q has members: stop them first", r.Group)
 	}
-	defer a.warn("dry run: nothing was changed")
-	if found.hasMembers {
-		a.warn("%v", explainGroup(group, kerr.NonEmptyGroup))
+	if r.DryRun {
+		defer a.warn("dry run: nothing was changed")
 	}
-	return a.printReset(old, offsets)
-}
-
-// commitOffsets returns the offsets that the server has accepted, and the first failure. The server judges each partition by itself.
-func commitOffsets(ctx context.Context, c *kadm.Client, group string, offsets kadm.Offsets) (accepted kadm.Offsets, err error) {
-	answers, err := c.CommitOffsets(ctx, group, offsets)
-	for _, answer := range answers.Sorted() {
-		if answer.Err == nil {
-			accepted.Add(answer.Offset)
-		} else if err == nil {
-			err = fmt.Errorf("%s/%d: %w", answer.Topic, answer.Partition, answer.Err)
-		}
-	}
-	if err != nil {
-		return accepted, explainGroup(group, uncertain(err))
-	}
-	return accepted, nil
-}
-
-// printReset prints new offsets next to the old ones.
-func (a *app) printReset(old, offsets kadm.Offsets) error {
 	var t table
 	var items []any
 	t.add("topic\tpartition\told\tnew")
-	for _, n := range offsets.Sorted() {
-		item := resetOffset{n.Topic, n.Partition, -1, n.At}
-		if before, ok := old.Lookup(n.Topic, n.Partition); ok {
-			item.Old = before.At
+	for _, o := range result.Offsets {
+		item := resetOffset{o.Topic, o.Partition, -1, int64(o.To)}
+		if o.From != nil {
+			item.Old = int64(*o.From)
 		}
 		items = append(items, item)
-		t.add("%s\t%d\t%s\t%d", printable(n.Topic), n.Partition, offsetOrNone(item.Old), n.At)
+		t.add("%s\t%d\t%s\t%d", printable(o.Topic), o.Partition, offsetOrNone(item.Old), o.To)
 	}
 	return a.printList(t.String(), items)
 }
 
-// committedOffsets returns the offsets of a group, or kerr.GroupIDNotFound.
-func committedOffsets(ctx context.Context, c *kadm.Client, group string) (kadm.Offsets, error) {
-	if _, err := hasMembers(ctx, c, group); err != nil {
-		return nil, err
-	}
-	if isShareGroup(ctx, c, group) {
-		return queueStarts(ctx, c, group)
-	}
-	fetched, err := c.FetchOffsets(ctx, group)
-	offsets := fetched.Offsets()
-	offsets.DeleteFunc(func(o kadm.Offset) bool { return o.At < 0 })
-	return offsets, cmp.Or(err, fetched.Error())
-}
-
-// newOffsets returns the offsets to commit in topics. given has the offsets of the other group or the file, or else the old ones.
-func (o *resetOptions) newOffsets(ctx context.Context, c *kadm.Client, topics []string, given kadm.Offsets) (kadm.Offsets, error) {
-	if len(topics) == 0 {
-		return nil, errors.New("the user sees no offsets that say which topics to reset: name a topic")
-	}
-	starts, err := checkListed(c.ListStartOffsets(ctx, topics...))
-	if err != nil {
-		return nil, err
-	}
-	ends, err := checkListed(c.ListCommittedOffsets(ctx, topics...)) // the end of the log may be within a transaction
-	if err != nil {
-		return nil, err
-	}
-	wanted, err := o.wantedOffsets(ctx, c, given, starts, ends)
-	if err != nil {
-		return nil, err
-	}
-	var offsets kadm.Offsets
-	for _, topic := range topics {
-		for _, index := range o.partitions {
-			if _, ok := ends.Lookup(topic, index); !ok {
-				return nil, fmt.Errorf("topic %q has no partition %d", topic, index)
-			}
-		}
-	}
-	_, notAnOffset := strconv.ParseUint(o.to, 10, 63)
-	for _, w := range wanted.Sorted() {
-		if !slices.Contains(topics, w.Topic) || o.partitions != nil && !slices.Contains(o.partitions, w.Partition) {
-			continue
-		}
-		start, _ := starts.Lookup(w.Topic, w.Partition)
-		end, exists := ends.Lookup(w.Topic, w.Partition)
-		within := max(start.At, min(w.At, end.At))
-		if !exists {
-			return nil, fmt.Errorf("topic %q has no partition %d", w.Topic, w.Partition)
-		}
-		if exact := notAnOffset == nil || o.toFile != ""; exact && w.At != within {
-			return nil, fmt.Errorf("offset %d of %s/%d: must be between its first offset, %d, and its end, %d", w.At, w.Topic, w.Partition, start.At, end.At)
-		}
-		offsets.AddOffset(w.Topic, w.Partition, within, -1)
-	}
-	if len(offsets) == 0 {
-		return nil, errors.New("there is no offset for these partitions to start from")
-	}
-	return offsets, nil
-}
-
-// wantedOffsets returns the offsets that the options ask for. They may be outside of their partitions.
-func (o *resetOptions) wantedOffsets(ctx context.Context, c *kadm.Client, given, starts, ends kadm.Offsets) (wanted kadm.Offsets, err error) {
-	switch at, isTime := o.toTime(); {
-	case o.to == "earliest":
-		return starts, nil
-	case o.to == "latest":
-		return ends, nil
-	case isTime:
-		roundedUp := at.Add(time.Millisecond - time.Nanosecond).UnixMilli()
-		return checkListed(c.ListOffsetsAfterMilli(ctx, max(roundedUp, 0), ends.TopicsSet().Topics()...))
-	case o.to != "":
-		offset, err := strconv.ParseInt(o.to, 10, 64)
-		ends.Each(func(p kadm.Offset) { wanted.AddOffset(p.Topic, p.Partition, offset, -1) })
-		return wanted, err
-	}
-	given.Each(func(p kadm.Offset) { wanted.AddOffset(p.Topic, p.Partition, p.At+min(o.shift, math.MaxInt64-p.At), -1) })
-	return wanted, nil
-}
-
-// checkListed returns listed offsets, or the first error with the name of its topic.
-func checkListed(listed kadm.ListedOffsets, err error) (kadm.Offsets, error) {
-	listed.Each(func(p kadm.ListedOffset) {
-		switch {
-		case err != nil || p.Err == nil:
-		case errors.Is(p.Err, kerr.UnknownTopicOrPartition):
-			err = fmt.Errorf("topic %q does not exist", p.Topic)
-		default:
-			err = fmt.Errorf("find the offsets of topic %q: %w", p.Topic, p.Err)
-		}
-	})
-	return listed.Offsets(), err
-}
-
 // readOffsets reads the file of --to-file. Fields are separated by spaces, as for rpk, or by commas, as for kafka-consumer-groups.
-func (a *app) readOffsets(ctx context.Context, path string) (offsets kadm.Offsets, err error) {
+func (a *app) readOffsets(ctx context.Context, path string) (offsets []api.NewOffset, err error) {
 	var content []byte
 	if path == "-" {
 		content, err = io.ReadAll(program.Interruptible(ctx, a.stdin))
@@ -341,10 +167,10 @@ func (a *app) readOffsets(ctx context.Context, path string) (offsets kadm.Offset
 		if badPartition != nil || badOffset != nil {
 			return nil, invalid
 		}
-		if _, twice := offsets.Lookup(fields[0], int32(partition)); twice {
-			return nil, fmt.Errorf("--to-file: line %d: %s/%d is given twice", i+1, fields[0], partition)
-		}
-		offsets.AddOffset(fields[0], int32(partition), int64(offset), -1)
+		offsets = append(offsets, api.NewOffset{Topic: fields[0], Partition: int32(partition), Offset: offset})
+	}
+	if len(offsets) == 0 {
+		return nil, errors.New("--to-file: has no offsets")
 	}
 	return offsets, nil
 }

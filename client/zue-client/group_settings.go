@@ -1,24 +1,20 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 
 	"github.com/spf13/cobra"
-	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/net/wire"
 )
 
 func (a *app) alterGroupCommand() *cobra.Command {
 	var settings client.Settings
-	return &cobra.Command{
+	return a.admin(&cobra.Command{
 		Use:   "alter <group> <setting>=<value>...",
 		Short: "Change the settings of a group",
 		Long: `alter changes settings of <group>. Other settings stay as they are. An empty value means the default. The group need
@@ -57,85 +53,23 @@ These settings apply to share groups:
 			settings = all
 			return err
 		},
-		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
-			return a.withKafka(cmd.Context(), s, func(ctx context.Context, c *kgo.Client) error { return a.alterGroup(ctx, c, args[0], settings) })
-		}),
-	}
+	}, func(ctx context.Context, c *client.Client, args []string) error {
+		return a.alterGroup(ctx, c, args[0], settings)
+	})
 }
 
-func (a *app) alterGroup(ctx context.Context, c *kgo.Client, group string, settings client.Settings) error {
-	switch err := setGroupSettings(ctx, c, group, settings); {
-	case errors.Is(err, kerr.GroupAuthorizationFailed):
-		return fmt.Errorf("changing the settings of group %q needs the right admin on it: %s", group, hintRights)
-	case err != nil:
-		return explainGroup(group, uncertain(err))
+func (a *app) alterGroup(ctx context.Context, c *client.Client, group string, settings client.Settings) error {
+	if err := c.AlterGroup(ctx, group, settings); err != nil {
+		return fmt.Errorf("group %q: %w", group, needsRight(wire.RightAdmin, plainRefusal(err)))
 	}
-	if _, err := hasMembers(ctx, kadm.NewClient(c), group); errors.Is(err, kerr.GroupIDNotFound) {
+	// The group has changed, so a further failure only omits a warning.
+	if _, err := c.Group(ctx, group); isCode(err, wire.CodeUnknownGroup) {
 		a.warn("group %q does not exist: the settings apply when it does", group)
 	}
 	if topic := settings["errors.deadletterqueue.topic.name"]; topic != "" {
-		topics, _ := kadm.NewClient(c).ListTopics(ctx, topic) // the group has changed, so a failure only omits the warning
-		if errors.Is(topics[topic].Err, kerr.UnknownTopicOrPartition) {
+		if _, err := c.Topic(ctx, topic); errors.Is(err, client.ErrUnknownTopic) {
 			a.warn("topic %q does not exist: dead letters wait until you create it", topic)
 		}
 	}
 	return a.print("changed group "+printable(group)+": "+formatSettings(settings)+"\n", map[string]any{"group": group, "settings": settings})
 }
-
-// setGroupSettings changes all settings or none. An empty value resets a setting.
-func setGroupSettings(ctx context.Context, c *kgo.Client, group string, settings client.Settings) error {
-	resource := kmsg.IncrementalAlterConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: group}
-	for name, value := range settings {
-		change := kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: name, Op: kmsg.IncrementalAlterConfigOpDelete}
-		if value != "" {
-			change.Op, change.Value = kmsg.IncrementalAlterConfigOpSet, &value
-		}
-		resource.Configs = append(resource.Configs, change)
-	}
-	request := kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{resource}}
-	answer, err := request.RequestWith(ctx, c)
-	if err != nil {
-		return err
-	}
-	for _, r := range answer.Resources {
-		err = cmp.Or(err, errorWithText(r.ErrorCode, r.ErrorMessage))
-	}
-	return err
-}
-
-// groupSettings returns the settings that a group has set. The group need not exist.
-func groupSettings(ctx context.Context, c *kgo.Client, group string) (client.Settings, error) {
-	resource := kmsg.DescribeConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: group}
-	request := kmsg.DescribeConfigsRequest{Resources: []kmsg.DescribeConfigsRequestResource{resource}}
-	answer, err := request.RequestWith(ctx, c)
-	if err != nil {
-		return nil, err
-	}
-	own := client.Settings{}
-	for _, r := range answer.Resources {
-		err = cmp.Or(err, errorWithText(r.ErrorCode, r.ErrorMessage))
-		for _, setting := range r.Configs {
-			if setting.Source == kmsg.ConfigSourceGroupConfig && setting.Value != nil {
-				own[setting.Name] = *setting.Value
-			}
-		}
-	}
-	return own, err
-}
-
-// errorWithText returns the error for one of Kafka's codes, or nil. The server's text replaces the general description.
-func errorWithText(code int16, text *string) error {
-	err := kerr.ErrorForCode(code)
-	if err == nil || text == nil {
-		return err
-	}
-	return describedError{err, *text}
-}
-
-type describedError struct {
-	error
-	text string
-}
-
-func (e describedError) Error() string { return e.text }
-func (e describedError) Unwrap() error { return e.error }

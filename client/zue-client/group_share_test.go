@@ -36,7 +36,7 @@ default  0          1       2    1       0        0        0                    
 settings: share.auto.offset.reset=by_duration:PT2H share.record.lock.duration.ms=1h
 $`, run("", "group describe g").stdout)
 	for _, command := range []string{"reset g --to 0", "delete g", "delete g --topic default"} {
-		require.Contains(t, run("", "group "+command).stderr, `group "g" has members or locked records`, command)
+		require.Contains(t, run("", "group "+command).stderr, `workers of group "g" have locked records`, command)
 	}
 	open(1)
 	require.Equal(t, exitOK, w.wait().code)
@@ -44,7 +44,7 @@ $`, run("", "group describe g").stdout)
 	require.Contains(t, run("", "group reset g --shift -2 --json").stdout, `"old":2,"new":0`)
 	require.Contains(t, run("", "group reset audit --to-group g --json").stdout, `"old":2,"new":0`)
 	require.Equal(t, ok("abc"), drain(t, port, "", "cat"))
-	require.Contains(t, run("", "group describe g --json").stdout, `"offset":3,"lag":0,"queue":{"locked":0,"delayed":0,"dropped":0,"unwritten_dead_letters":0,"oldest_age_seconds":null}}`)
+	require.Contains(t, run("", "group describe g --json").stdout, `"offset":3,"end":3,"lag":0,"queue":{"locked":0,"delayed":0,"dropped":0,"unwritten_dead_letters":0,"oldest_age_seconds":null}}`)
 	require.Equal(t, ok("deleted the offsets of group g in topic default\n"), run("", "group delete g --topic default"))
 	require.Equal(t, ok("abc"), drain(t, port, "", "cat"))
 	require.Equal(t, ok("deleted group g\n"), run("", "group delete g"))
@@ -67,15 +67,15 @@ func TestShareGroupWithAMemberAndWithoutHTTP(t *testing.T) {
 	require.NoError(t, c.PollFetches(t.Context()).Err())
 
 	got := run("", "group describe g")
-	require.Equal(t, `g is a share group, has 1 member, and is in the state Stable
+	require.Regexp(t, `^g is a share group, has 1 member, and is in the state Stable
 
 topic    partition  offset  lag  locked  delayed  dropped  unwritten dead letters  oldest record
-default  0          0       1    ?       ?        ?        ?                       ?
+default  0          0       1    1       0        0        0                       \d\w+
 
 member            subscription
 worker/127.0.0.1  default
-`, got.stdout)
-	require.Contains(t, got.stderr, "locks, dead letters and ages are not shown")
+$`, got.stdout)
+	require.Empty(t, got.stderr)
 	require.Contains(t, run("", "group reset g --to 0 --dry-run").stderr, "has members")
 }
 
@@ -130,7 +130,7 @@ func TestJobsOfAnAddedPartitionAreWatchedWithoutAWorker(t *testing.T) {
 		}
 		return nil
 	})
-	require.Contains(t, run("", "group describe g --json").stdout, `"offset":2,"lag":1`)
+	require.Contains(t, run("", "group describe g --json").stdout, `"offset":2,"end":3,"lag":1`)
 }
 
 func TestResetDoesNotHideExpiredJobs(t *testing.T) {

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
+	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
@@ -18,8 +20,10 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
 	"github.com/zue-log/zue/net/wire"
+	zueserver "github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/server/zuetest"
 	"github.com/zue-log/zue/tests/harness"
+	"github.com/zue-log/zue/tests/harness/member"
 )
 
 // commitOffset commits an offset in the topic default.
@@ -66,7 +70,7 @@ func TestGroupCommands(t *testing.T) {
 topic    partition  committed  end  lag  member
 default  0          1          3    2    -
 `), run("", "group describe billing"))
-	require.Contains(t, run("", "group delete billing --topic other").stderr, `it has no offsets in topic "other"`)
+	require.Contains(t, run("", "group delete billing --topic other").stderr, `group "billing" has no offsets in topic "other"`)
 	require.Equal(t, ok("deleted the offsets of group billing in topic default\n"), run("", "group delete billing --topic default"))
 	require.Equal(t, ok("a\nb\nc\n"), run("", "consume default --group billing"))
 	require.Equal(t, ok("deleted group billing\n"), run("", "group rm billing"))
@@ -130,6 +134,7 @@ func TestGroupDescribeDuringARebalance(t *testing.T) {
 		require.Zero(t, a.ErrorCode)
 	}
 	beat("a", 0)
+	const staticLeaveEpoch = -2
 	beat("a", staticLeaveEpoch)
 	beat("b", 0)
 	require.Contains(t, run("", "group describe g").stdout, `
@@ -210,6 +215,7 @@ func TestGroupReset(t *testing.T) {
 		{"", "orders --to 5", "offset 5 of orders/1: must be between its first offset, 10,", exitFailed},
 		{"orders 0 1\norders 1 101", "--to-file -", "offset 101 of orders/1", exitFailed},
 		{"orders 2 1", "--to-file -", `topic "orders" has no partition 2`, exitFailed},
+		{"orders 0 1\norders 0 2", "--to-file -", "orders/0 is given twice", exitFailed},
 		{"orders 0", "--to-file -", "line 1: must be a topic, a partition and an offset", exitFailed},
 		{"", "orders --to latest -p 2", `topic "orders" has no partition 2`, exitFailed},
 		{"", "lost --to latest", `topic "lost" does not exist`, exitFailed},
@@ -224,6 +230,52 @@ func TestGroupReset(t *testing.T) {
 		require.Contains(t, got.stderr, c.want)
 	}
 	require.Equal(t, before, run("", "group describe g"))
+}
+
+// The command line refused an offset beyond the end, while HTTP skipped the backlog; and only the command line knew "earliest".
+func TestResetHasOneRule(t *testing.T) {
+	t.Parallel()
+	port, _ := startServer(t, "a", "b", "c")
+	run := runOn(t, port)
+	overHTTP := func(to string) string {
+		response, err := http.Post("http://127.0.0.1:"+port+"/v1/groups/g/reset", "application/json", strings.NewReader(`{"to":"`+to+`"}`))
+		require.NoError(t, err)
+		defer response.Body.Close()
+		body, err := io.ReadAll(response.Body)
+		require.NoError(t, err)
+		return string(body)
+	}
+	for _, reset := range []func(string) string{overHTTP, func(to string) string { return run("", "group reset g --to "+to).stderr }} {
+		commitOffset(t, port, "g", 1)
+		require.Contains(t, reset("500"), "offset 500 of default/0: must be between its first offset, 0, and its end, 3")
+		require.Contains(t, run("", "group describe g --json").stdout, `"committed":1,`)
+		for _, c := range []struct{ to, want string }{{"earliest", "0"}, {"latest", "3"}, {"start", "0"}, {"end", "3"}, {"2", "2"}} {
+			reset(c.to)
+			require.Contains(t, run("", "group describe g --json").stdout, `"committed":`+c.want, c.to)
+		}
+	}
+}
+
+func TestCommandsWithOnlyZuesProtocol(t *testing.T) {
+	t.Parallel()
+	options := zueserver.MemberOptions{Dir: t.TempDir()}
+	options.Server.NoKafka, options.HTTP.Off = true, true
+	address := member.Start(t, options).Addr().String()
+	_, port, err := net.SplitHostPort(address)
+	require.NoError(t, err)
+	run := runOn(t, port)
+	for _, command := range []string{
+		"produce default", "group reset g default --to 0 --create", "group reset queue default --to 0 --create --share", "group list",
+		"group describe g", "group alter queue share.delivery.count.limit=2", "group failed", "group redrive queue", "group forget queue",
+		"topic copy default --as copy --groups --from " + address, "group delete g --topic copy", "group delete g", "transaction list",
+	} {
+		got := run("a", command)
+		require.Equal(t, exitOK, got.code, "%s: %s", command, got.stderr)
+	}
+	source, _ := startServer(t)
+	for _, command := range []string{"consume default --group g", "import plan --from 127.0.0.1:" + source} {
+		require.Contains(t, run("", command).stderr, "needs Kafka's protocol, which the server does not offer", command)
+	}
 }
 
 // --timeout limits the wait for the server, and not that for the user's input.
@@ -253,16 +305,16 @@ func TestGroupsWithFewRights(t *testing.T) {
 	require.Equal(t, exitOK, run("", "group reset reserved open --to latest --create --user root").code)
 	require.Equal(t, exitOK, run("", "grant root read group:reserved --user root").code)
 	for group, want := range map[string]string{
-		"g":        `nothing was changed: the user may not read topic "closed"`,
-		"queue":    `nothing was changed: the user may not read topic "closed"`,
-		"reserved": `the user may not use group "reserved"`,
+		"g":        `user ann lacks the right read on topic "closed"`,
+		"queue":    `user ann lacks the right read on topic "closed"`,
+		"reserved": `user ann lacks the right read on group "reserved"`,
 	} {
 		before := run("", "group describe --user root "+group)
 		for _, flag := range []string{"", " --dry-run"} {
 			got := run("", "group reset --to earliest --user ann "+group+flag)
 			require.Equal(t, exitFailed, got.code, group+flag)
 			require.Empty(t, got.stdout)
-			require.Contains(t, got.stderr, want)
+			require.Regexp(t, "nothing was changed: .*"+want, got.stderr)
 		}
 		require.Equal(t, before, run("", "group describe --user root "+group))
 	}
@@ -274,9 +326,12 @@ func TestGroupsWithFewRights(t *testing.T) {
 	require.Contains(t, got.stderr, "lacks the right read")
 	require.NotContains(t, got.stderr, "again")
 
+	require.Equal(t, exitOK, run("", "group reset hidden default --to earliest --create --user root").code)
 	joinGroup(t, port, "hidden", kgo.ServerSideBalancer(), kgo.SASL(scram.Auth{User: "root", Pass: password}.AsSha256Mechanism()))
-	require.Regexp(t, `\ng +classic +Empty +0 +0\nhidden +consumer +Stable +\? +\?\n`, run("", "group list --user ann").stdout)
-	require.Contains(t, run("", "group describe hidden --user ann").stderr, "read a topic that the user may not describe")
+	require.Regexp(t, `\ng +classic +Empty +0 +0\nhidden +consumer +Stable +1 +\?\n`, run("", "group list --user ann").stdout)
+	got = run("", "group describe hidden --user ann")
+	require.Contains(t, got.stderr, "read a topic that the user may not describe")
+	require.NotContains(t, got.stdout, "default")
 	require.Contains(t, run("", "group alter hidden consumer.session.timeout.ms=9s --user ann").stderr, "needs the right admin")
 }
 

@@ -10,9 +10,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
-
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/backup"
 	"github.com/zue-log/zue/internal/health"
@@ -148,20 +145,11 @@ func needsRight(right wire.Right, err error) error {
 	return err
 }
 
-// maybeApplied is the error of a change in Kafka's protocol that may have been applied.
+// maybeApplied is the error of a change over HTTP or in Kafka's protocol that may have been applied.
 type maybeApplied struct{ error }
 
 func (e maybeApplied) Error() string   { return "may have been applied: " + e.error.Error() }
 func (e maybeApplied) Unwrap() []error { return []error{e.error, client.ErrMaybeApplied} }
-
-// uncertain marks the error of a change in Kafka's protocol, unless the server has refused it. A coordinator that loses its
-// leadership after the change returns a retriable error.
-func uncertain(err error) error {
-	if refusal, ok := errors.AsType[*kerr.Error](err); ok && !refusal.Retriable || errors.As(err, new(*kadm.AuthError)) {
-		return err
-	}
-	return maybeApplied{err}
-}
 
 const (
 	hintCheckLog = "before you append again, check the end of the log for the record, and \"zue-client status\" for nodes that are down"

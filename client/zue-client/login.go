@@ -8,16 +8,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"os"
 	"strings"
-	"time"
 
 	"github.com/spf13/pflag"
-	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/sasl"
-	"github.com/twmb/franz-go/pkg/sasl/scram"
 	"golang.org/x/term"
 
 	"github.com/zue-log/zue/client"
@@ -154,46 +148,4 @@ func askPassword(ctx context.Context, prompt string) (string, error) {
 func (l *login) options(o client.Options) client.Options {
 	o.TLS, o.User, o.Password = l.tls, l.user, l.password
 	return o
-}
-
-// kafkaDialer returns a dialler that first checks that the node answers. The kernel accepts connections for a process that hangs, and
-// the Kafka client looks for another coordinator only if dialling fails.
-func (l *login) kafkaDialer(timeout time.Duration) func(ctx context.Context, network, address string) (net.Conn, error) {
-	return func(ctx context.Context, network, address string) (net.Conn, error) {
-		probe, err := client.Dial(ctx, []string{address}, client.Options{TLS: l.tls, DialTimeout: timeout, StallTimeout: timeout, NoRetry: true})
-		if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil { // the Kafka client would take it for its own deadline
-			err = fmt.Errorf("%s does not answer", address)
-		}
-		if err != nil {
-			return nil, &net.OpError{Op: "dial", Net: network, Err: err}
-		}
-		_ = probe.Close() // never fails
-		dialer := &net.Dialer{Timeout: timeout}
-		if l.tls != nil {
-			return (&tls.Dialer{NetDialer: dialer, Config: l.tls}).DialContext(ctx, network, address)
-		}
-		return dialer.DialContext(ctx, network, address)
-	}
-}
-
-// dialKafka returns a Kafka client that has logged in. A user of Kafka's tools may have only the second mechanism.
-func (l *login) dialKafka(ctx context.Context, o ...kgo.Opt) (c *kgo.Client, err error) {
-	user := scram.Auth{User: l.user, Pass: l.password}
-	for _, mechanism := range []sasl.Mechanism{user.AsSha256Mechanism(), user.AsSha512Mechanism()} {
-		all := o
-		if l.user != "" {
-			all = append(all, kgo.SASL(mechanism))
-		}
-		if c, err = kgo.NewClient(all...); err != nil {
-			return nil, err
-		}
-		if err = c.Ping(ctx); err == nil {
-			return c, nil
-		}
-		c.Close()
-		if !errors.Is(err, kerr.SaslAuthenticationFailed) {
-			break
-		}
-	}
-	return nil, err
 }

@@ -4,8 +4,6 @@ import (
 	"context"
 	"io"
 	"time"
-
-	"github.com/twmb/franz-go/pkg/kgo"
 )
 
 // stallContext is a context that exceeds its deadline when an operation has made no progress for some time. Unlike a fixed deadline,
@@ -39,13 +37,6 @@ func (c *stallContext) Err() error {
 }
 
 func (c *stallContext) progress() { c.timer.Reset(c.timeout) }
-
-// OnBrokerRead implements kgo.HookBrokerRead: each response is progress. The client's own limits end its retries.
-func (c *stallContext) OnBrokerRead(_ kgo.BrokerMetadata, _ int16, _ int, _, _ time.Duration, err error) {
-	if err == nil {
-		c.progress()
-	}
-}
 
 // progressReader counts each read as progress.
 type progressReader struct {

@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kgo"
 )
 
 func TestStallTimeout(t *testing.T) {
@@ -23,10 +22,9 @@ func TestStallTimeout(t *testing.T) {
 		defer stop()
 		derived, cancel := context.WithCancel(ctx)
 		defer cancel()
-		var hook kgo.HookBrokerRead = ctx
 		for range 10 {
 			require.NoError(t, pause(derived, 9*time.Second))
-			hook.OnBrokerRead(kgo.BrokerMetadata{}, 0, 0, 0, 0, nil)
+			ctx.progress()
 		}
 		require.Error(t, pause(derived, 11*time.Second))
 		require.Equal(t, context.DeadlineExceeded, derived.Err())

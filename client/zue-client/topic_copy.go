@@ -5,6 +5,8 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	"maps"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -15,6 +17,7 @@ import (
 	"github.com/zue-log/zue/client/internal/importer"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
 )
 
 // copyOptions are the flags of "topic copy".
@@ -60,27 +63,38 @@ groups must have no members in the cluster of the copy.`,
 	return cmd
 }
 
-// copyTopic copies the topic name of source to a new topic of target.
-func (a *app) copyTopic(ctx context.Context, source, target server, name string, o copyOptions) (err error) {
-	as := cmp.Or(o.as, name)
-	var commits []*commit
-	if o.groups {
-		if commits, err = a.fetchCommits(ctx, source, name, o.skipGroups); err != nil {
-			return err
-		}
-		if err := a.checkGroupsEmpty(ctx, target, groupsOf(commits)); err != nil {
-			return fmt.Errorf("nothing was copied: %w", err)
-		}
-	}
-	records, err := a.copyRecords(ctx, source, target, name, o, commits)
+// copyTopic copies a topic to a new topic of another cluster, or of the same one.
+func (a *app) copyTopic(ctx context.Context, sourceServer, targetServer server, name string, o copyOptions) error {
+	source, err := a.dial(ctx, sourceServer, client.Options{})
 	if err != nil {
 		return err
 	}
-	text, groups := fmt.Sprintf("created topic %s with %s\n", as, units.Count(records, "record")), groupsOf(commits)
-	if len(groups) > 0 {
-		if err := a.commitAll(ctx, target, as, commits); err != nil {
-			return fmt.Errorf("the copy lacks offsets of groups: delete the new topic %s, and run the command again: %w", as, err)
+	defer source.Close()
+	target, err := a.dial(ctx, targetServer, client.Options{})
+	if err != nil {
+		return err
+	}
+	defer target.Close()
+	o.as = cmp.Or(o.as, name)
+	c := topicCopy{app: a, copyOptions: o, source: source, target: target, commits: map[string][]api.GroupOffset{}}
+	if o.groups { // before the bounds, so that no group has committed a later record
+		if err := c.findGroups(ctx, name); err != nil {
+			return fmt.Errorf("nothing was copied: %w", err)
 		}
+	}
+	if err := c.begin(a.limit(ctx), name); err != nil {
+		return err
+	}
+	records, err := c.complete(ctx)
+	if err != nil {
+		return c.abort(ctx, err)
+	}
+	for _, line := range withheldOffsets(c.bounds) {
+		a.warn("%s: the copy lacks them", line)
+	}
+	text := fmt.Sprintf("created topic %s with %s\n", o.as, units.Count(records, "record"))
+	groups := slices.Sorted(maps.Keys(c.commits))
+	if len(groups) > 0 {
 		text += fmt.Sprintf("copied the offsets of these groups: %s\n", printable(strings.Join(groups, ", ")))
 	} else if o.groups {
 		text += "found no group with offsets in this topic\n"
@@ -89,38 +103,7 @@ func (a *app) copyTopic(ctx context.Context, source, target server, name string,
 		Topic   string   `json:"topic"`
 		Records int64    `json:"records"`
 		Groups  []string `json:"groups,omitempty"`
-	}{as, records, groups})
-}
-
-// copyRecords imports the topic name, and returns the number of its records. It moves the commits within the bounds of the copy.
-func (a *app) copyRecords(ctx context.Context, sourceServer, targetServer server, name string, o copyOptions, commits []*commit) (int64, error) {
-	source, err := a.dial(ctx, sourceServer, client.Options{NoRetry: true})
-	if err != nil {
-		return 0, err
-	}
-	defer source.Close()
-	target, err := a.dial(ctx, targetServer, client.Options{})
-	if err != nil {
-		return 0, err
-	}
-	defer target.Close()
-	c := topicCopy{app: a, copyOptions: o, source: source, target: target}
-	c.as = cmp.Or(o.as, name)
-	if err := c.begin(a.limit(ctx), name); err != nil {
-		return 0, err
-	}
-	records, err := c.complete(ctx)
-	if err != nil {
-		return 0, c.abort(ctx, err)
-	}
-	for _, commit := range commits {
-		u := c.bounds[commit.Partition]
-		commit.At = min(max(commit.At, int64(u.First)), int64(u.End))
-	}
-	for _, line := range withheldOffsets(c.bounds) {
-		a.warn("%s: the copy lacks them", line)
-	}
-	return records, nil
+	}{o.as, records, groups})
 }
 
 // topicCopy is one run of "topic copy".
@@ -130,7 +113,8 @@ type topicCopy struct {
 	source, target *client.Client
 
 	original *client.Topic
-	bounds   []client.Usage // of the original's partitions when the copy began
+	bounds   []client.Usage               // of the original's partitions when the copy began
+	commits  map[string][]api.GroupOffset // by group
 }
 
 // begin creates the copy as a topic that is being imported, so that no other client can append to it.
@@ -158,7 +142,7 @@ func (c *topicCopy) begin(ctx context.Context, name string) (err error) {
 	return c.target.BeginImport(ctx, c.as, "topic-copy/"+rand.Text(), len(c.bounds), own)
 }
 
-// complete copies the records, and finishes the import. It returns the number of records.
+// complete copies the records and the offsets of groups, and finishes the import. It returns the number of records.
 func (c *topicCopy) complete(ctx context.Context) (records int64, err error) {
 	copied, err := c.target.Topic(c.limit(ctx), c.as)
 	if err != nil {
@@ -175,6 +159,9 @@ func (c *topicCopy) complete(ctx context.Context) (records int64, err error) {
 		if err := im.CopyPartition(ctx, from[i], to[i], bounds); err != nil {
 			return 0, err
 		}
+	}
+	if err := c.commitGroups(ctx); err != nil { // retention does not move the bounds before the finish
+		return 0, err
 	}
 	return im.Progress().Records, c.target.FinishImports(c.limit(ctx), map[string]uint32{c.as: to[0].Number()})
 }

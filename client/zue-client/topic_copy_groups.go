@@ -6,94 +6,58 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/net/wire"
 )
 
-// commit is the offset that a group has committed in a partition that is copied.
-type commit struct {
-	group string
-	kadm.Offset
-}
-
-// groupsOf returns the groups of commits, which are sorted by group.
-func groupsOf(commits []*commit) (groups []string) {
-	for _, c := range commits {
-		groups = append(groups, c.group)
-	}
-	return slices.Compact(groups)
-}
-
-// fetchCommits returns the commits in a topic, sorted by group, of all groups that the user may see and does not skip.
-func (a *app) fetchCommits(ctx context.Context, s server, topic string, skip []string) (commits []*commit, err error) {
-	c, err := a.dialKafka(a.limit(ctx), s)
-	if err != nil {
-		return nil, err
-	}
-	defer c.Close()
-	admin := kadm.NewClient(c)
-	listed, err := admin.ListGroups(a.limit(ctx))
-	if err != nil {
-		return nil, fmt.Errorf("list the groups of %s: %w", s.address(), err)
-	}
-	for _, group := range listed.Groups() {
-		if slices.Contains(skip, group) || listed[group].GroupType == shareType { // a share group has no commits
-			continue
-		}
-		offsets, err := admin.FetchOffsets(a.limit(ctx), group)
+// findGroups fetches the offsets that the source's groups have in a topic. It refuses groups that have members in the target, because
+// these would begin to read the copy at once, and only they could commit offsets.
+func (c *topicCopy) findGroups(ctx context.Context, topic string) error {
+	var names []string
+	for g, err := range c.source.Groups(c.limit(ctx), topic) {
 		if err != nil {
-			return nil, fmt.Errorf("fetch offsets from %s: %w", s.address(), explainGroup(group, err))
+			return err
 		}
-		for _, o := range offsets[topic] {
-			if o.Err != nil {
-				return nil, fmt.Errorf("fetch offsets from %s: %w", s.address(), explainGroup(group, o.Err))
-			}
-			if o.At >= 0 {
-				commits = append(commits, &commit{group: group, Offset: o.Offset})
-			}
+		if g.Type != api.ShareGroup && !slices.Contains(c.skipGroups, g.Name) { // a share group has no commits
+			names = append(names, g.Name)
 		}
 	}
-	return commits, nil
+	var refusals []error
+	for _, name := range names {
+		g, err := client.Call(c.limit(ctx), c.source, api.DescribeGroup, api.GroupSelection{Group: name, Topic: topic})
+		if err != nil {
+			return err
+		}
+		c.commits[name] = g.Offsets
+		there, err := c.target.Group(c.limit(ctx), name)
+		switch {
+		case err != nil && !isCode(err, wire.CodeUnknownGroup):
+			return err
+		case there.Type == api.ShareGroup:
+			refusals = append(refusals, fmt.Errorf("group %q is a share group in the cluster of the copy: add --skip-group %[1]q", name))
+		case len(there.Members) > 0:
+			refusals = append(refusals, fmt.Errorf("group %q has members: stop them first (static and crashed ones stay until their sessions end), "+
+				"or add --skip-group %[1]q", name))
+		}
+	}
+	return errors.Join(refusals...)
 }
 
-// checkGroupsEmpty returns an error if a group has members, or the user may not see it. Members would begin to read the copy
-// at once, and only they could commit offsets.
-func (a *app) checkGroupsEmpty(ctx context.Context, s server, groups []string) error {
-	c, err := a.dialKafka(a.limit(ctx), s)
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	var errs []error
-	for _, group := range groups {
-		busy, err := hasMembers(a.limit(ctx), kadm.NewClient(c), group)
-		if busy {
-			err = kerr.NonEmptyGroup
+// commitGroups commits the offsets of the groups in the copy. An offset outside of its partition moves to the nearest bound.
+func (c *topicCopy) commitGroups(ctx context.Context) error {
+	for group, offsets := range c.commits {
+		r := api.Reset{Group: group, Create: true}
+		for _, o := range offsets {
+			if int(o.Partition) >= len(c.bounds) {
+				return fmt.Errorf("topic %s was deleted and created again in the meantime", o.Topic)
+			}
+			bounds := c.bounds[o.Partition]
+			within := min(max(o.Offset, bounds.First), bounds.End)
+			r.Offsets = append(r.Offsets, api.NewOffset{Topic: c.as, Partition: o.Partition, Offset: within, Metadata: o.Metadata})
 		}
-		if err != nil && !errors.Is(err, kerr.GroupIDNotFound) {
-			errs = append(errs, fmt.Errorf("%w, or add --skip-group %q", explainGroup(group, err), group))
-		}
-	}
-	return errors.Join(errs...)
-}
-
-// commitAll commits the offsets in a topic.
-func (a *app) commitAll(ctx context.Context, s server, topic string, commits []*commit) error {
-	c, err := a.dialKafka(a.limit(ctx), s)
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	byGroup := map[string]kadm.Offsets{}
-	for _, old := range commits {
-		offsets := byGroup[old.group]
-		// The leader epoch belongs to the other cluster.
-		offsets.Add(kadm.Offset{Topic: topic, Partition: old.Partition, At: old.At, LeaderEpoch: -1, Metadata: old.Metadata})
-		byGroup[old.group] = offsets
-	}
-	for _, group := range groupsOf(commits) {
-		if err := kadm.NewClient(c).CommitAllOffsets(a.limit(ctx), group, byGroup[group]); err != nil {
-			return explainGroup(group, err)
+		if _, err := c.target.ResetGroup(c.limit(ctx), r); err != nil {
+			return fmt.Errorf("copy the offsets of group %q: %w", group, err)
 		}
 	}
 	return nil

@@ -1,26 +1,18 @@
 package main
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
-	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/units"
-	"github.com/zue-log/zue/net/wire"
 )
-
-// ongoing is Kafka's name for the state of an open transaction.
-const ongoing = "Ongoing"
 
 func (a *app) transactionCommand() *cobra.Command {
 	cmd := parent(&cobra.Command{
@@ -35,7 +27,7 @@ transaction holds back the readers of committed records, until it ends or reache
 		Use: "list", Aliases: []string{"ls"}, Short: "List the open transactions that the user may describe, the oldest first",
 		Example: "  zue-client transaction list", Args: wantArgs(),
 		RunE: a.onServer(func(cmd *cobra.Command, s server, _ []string) error {
-			if err := a.withKafka(cmd.Context(), s, a.listTransactions); err != nil {
+			if err := a.withLeader(cmd.Context(), s, a.listTransactions); err != nil {
 				return err
 			}
 			a.warnOfHiddenTransaction(cmd.Context(), s)
@@ -54,20 +46,17 @@ An application that would commit the transaction after its restart, as Flink doe
 			if err := a.confirm(cmd.Context(), s, yes, "discard the records of transaction "+args[0]); err != nil {
 				return err
 			}
-			return a.withKafka(cmd.Context(), s, func(ctx context.Context, c *kgo.Client) error { return a.abortTransaction(ctx, c, args[0]) })
+			return a.withLeader(cmd.Context(), s, func(ctx context.Context, c *client.Client) error {
+				if err := c.AbortTransaction(ctx, args[0]); err != nil {
+					return err
+				}
+				return a.print(fmt.Sprintf("aborted the transaction of %s\n", printable(args[0])), map[string]any{"id": args[0]})
+			})
 		}),
 	}
 	addYes(abort, &yes)
 	cmd.AddCommand(list, abort)
 	return cmd
-}
-
-// openTransaction is a transaction in the output of list.
-type openTransaction struct {
-	ID            string             `json:"id"`
-	AgeMillis     int64              `json:"age_ms"`
-	TimeoutMillis int32              `json:"timeout_ms"`
-	Partitions    map[string][]int32 `json:"partitions"` // by topic
 }
 
 // warnOfHiddenTransaction keeps a user without permissions from concluding that no transaction is open.
@@ -81,86 +70,32 @@ func (a *app) warnOfHiddenTransaction(ctx context.Context, s server) {
 	}
 }
 
-func (a *app) listTransactions(ctx context.Context, c *kgo.Client) error {
-	all, err := openTransactions(ctx, kadm.NewClient(c))
+func (a *app) listTransactions(ctx context.Context, c *client.Client) error {
+	list, err := c.Transactions(ctx)
 	if err != nil {
-		return fmt.Errorf("list transactions: %w", err)
+		return err
+	}
+	if omitted := list.Count - len(list.Transactions); omitted > 0 {
+		a.warn("the list is too long, and leaves out %s", units.Count(omitted, "younger transaction"))
 	}
 	var t table
 	var items []any
 	t.add("id\tage\ttimeout\tpartitions")
-	for _, d := range all {
-		age := max(time.Since(time.UnixMilli(d.StartTimestamp)), 0)
-		item := openTransaction{d.TxnID, age.Milliseconds(), d.TimeoutMillis, map[string][]int32{}}
+	for _, open := range list.Transactions {
 		var names []string
-		for _, topic := range d.Topics.Sorted() {
-			item.Partitions[topic.Topic] = topic.Partitions
-			for _, p := range topic.Partitions {
-				names = append(names, fmt.Sprint(topic.Topic, "/", p))
+		for _, topic := range slices.Sorted(maps.Keys(open.Partitions)) {
+			for _, p := range open.Partitions[topic] {
+				names = append(names, fmt.Sprint(topic, "/", p))
 			}
 		}
 		const shown = 10
 		if len(names) > shown {
 			names = append(names[:shown], fmt.Sprintf("and %d more", len(names)-shown))
 		}
-		items = append(items, item)
-		timeout := time.Duration(d.TimeoutMillis) * time.Millisecond
-		t.add("%s\t%s\t%s\t%s", printable(d.TxnID), units.Duration(age.Round(time.Second)), units.Duration(timeout), printable(strings.Join(names, " ")))
+		items = append(items, open)
+		age := time.Duration(open.AgeMillis) * time.Millisecond
+		timeout := time.Duration(open.TimeoutMillis) * time.Millisecond
+		t.add("%s\t%s\t%s\t%s", printable(open.ID), units.Duration(age.Round(time.Second)), units.Duration(timeout), printable(strings.Join(names, " ")))
 	}
 	return a.printList(t.String(), items)
-}
-
-// openTransactions returns the open transactions that the user may describe, the oldest first.
-func openTransactions(ctx context.Context, c *kadm.Client) (open []kadm.DescribedTransaction, err error) {
-	listed, err := c.ListTransactions(ctx, nil, []string{ongoing})
-	if err != nil || len(listed) == 0 {
-		return nil, err
-	}
-	described, err := c.DescribeTransactions(ctx, listed.TransactionalIDs()...)
-	if err != nil {
-		return nil, err
-	}
-	for _, d := range described.Sorted() {
-		if d.Err != nil {
-			return nil, explainTransaction(d.TxnID, d.Err)
-		}
-		if d.State == ongoing { // it may have ended since it was listed
-			open = append(open, d)
-		}
-	}
-	slices.SortStableFunc(open, func(x, y kadm.DescribedTransaction) int { return cmp.Compare(x.StartTimestamp, y.StartTimestamp) })
-	return open, nil
-}
-
-// abortTransaction starts a new producer with the id, like Kafka's forceTerminateTransaction.
-func (a *app) abortTransaction(ctx context.Context, c *kgo.Client, id string) error {
-	described, err := kadm.NewClient(c).DescribeTransactions(ctx, id)
-	d := described[id]
-	if err := cmp.Or(err, d.Err); err != nil {
-		return explainTransaction(id, err)
-	}
-	if d.State != ongoing {
-		return fmt.Errorf("transactional id %q has no open transaction", id)
-	}
-	r := kmsg.NewPtrInitProducerIDRequest()
-	r.TransactionalID, r.TransactionTimeoutMillis = &id, 1 // the new producer begins no transaction, and each server allows 1 ms
-	answer, err := r.RequestWith(ctx, c)
-	if err == nil {
-		err = kerr.ErrorForCode(answer.ErrorCode)
-	}
-	if err != nil {
-		return explainTransaction(id, uncertain(err))
-	}
-	return a.print(fmt.Sprintf("aborted the transaction of %s\n", printable(id)), map[string]any{"id": id})
-}
-
-// explainTransaction names the transactional id, and says what to do.
-func explainTransaction(id string, err error) error {
-	switch {
-	case errors.Is(err, kerr.TransactionalIDNotFound):
-		return fmt.Errorf("transactional id %q does not exist", id)
-	case errors.Is(err, kerr.TransactionalIDAuthorizationFailed):
-		return fmt.Errorf("the user lacks the right write on %q: %s", wire.TransactionPrefix+id, hintRights)
-	}
-	return fmt.Errorf("transactional id %q: %w", id, err)
 }

@@ -42,6 +42,9 @@ func (s Spec) Public() bool { return s.HTTP != "" }
 // Changes reports whether the operation is public, and can change something.
 func (s Spec) Changes() bool { return s.Public() && !strings.HasPrefix(s.HTTP, "GET ") }
 
+// Repeater is an argument that says whether a client may send it again after a lost response. All other arguments may be repeated.
+type Repeater interface{ Repeatable() bool }
+
 // None is the argument or the result of an operation that has none.
 type None = struct{}
 

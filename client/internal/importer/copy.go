@@ -15,7 +15,7 @@ import (
 func (im *Importer) CopyPartition(ctx context.Context, from, to *client.Partition, bounds client.Usage) error {
 	p := &partition{sourcePartition: &sourcePartition{start: int64(bounds.First), stable: int64(bounds.End)}, number: to.Number()}
 	for p.zueEnd < p.stable {
-		batches, next, err := fetchZue(ctx, from, p)
+		batches, next, err := im.fetchZue(ctx, from, p)
 		if err != nil {
 			return err
 		}
@@ -39,8 +39,10 @@ func (im *Importer) CopyPartition(ctx context.Context, from, to *client.Partitio
 }
 
 // fetchZue returns the next batches that a copy needs, and the offset after them.
-func fetchZue(ctx context.Context, from *client.Partition, p *partition) (batches []batch.Framed, next int64, err error) {
-	f, err := from.Fetch(ctx, uint64(p.next()), client.FetchOptions{MaxBytes: laneBytes})
+func (im *Importer) fetchZue(ctx context.Context, from *client.Partition, p *partition) (batches []batch.Framed, next int64, err error) {
+	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
+	defer cancel()
+	f, err := from.Fetch(ctx, uint64(p.next()), client.FetchOptions{})
 	if err != nil {
 		return nil, 0, err
 	}

@@ -109,3 +109,8 @@ func (c *Caller) search(p *PartitionRef, ms int64) (offset uint64, at int64, err
 	defer cancel()
 	return c.uncommitted().OffsetForTime(ctx, p.number, ms, c.Meter.ReserveBatch)
 }
+
+// FirstTimestampFrom returns the earliest timestamp, in milliseconds, that is not before a time. The log cannot search before 1970.
+func FirstTimestampFrom(t time.Time) int64 {
+	return max(t.Add(time.Millisecond-time.Nanosecond).UnixMilli(), 0)
+}

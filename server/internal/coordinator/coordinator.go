@@ -64,6 +64,8 @@ func New(b *broker.Broker, node *replication.Node, o Options) *Coordinator {
 	c.handleOverview()
 	c.handleSettings()
 	c.handleQueues()
+	c.handleFailedJobs()
+	c.handleTransactions()
 	c.tasks.Go(c.maintain)
 	c.tasks.Go(c.writeDeadLetters)
 	c.tasks.Go(c.watchDrops)

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/groups"
@@ -52,18 +53,14 @@ type PartitionLag struct {
 	end uint64 // the offset up to which Lag counts
 }
 
-// GroupOffset is the offset of a group in a partition.
-type GroupOffset struct {
-	Topic     string      `json:"topic"`
-	Partition int32       `json:"partition"`
-	Offset    uint64      `json:"offset" doc:"The group continues there. For a share group, the first offset that is not done."`
-	End       uint64      `json:"end" doc:"The partition's stable end, or its end for a share group with read_uncommitted."`
-	Lag       uint64      `json:"lag" doc:"For a share group, the offsets that are not done."`
-	Queue     *QueueState `json:"queue,omitempty" doc:"Only for a share group."`
+// groupOffset is the offset of a group in a partition.
+type groupOffset struct {
+	api.GroupOffset
+	queue *QueueState // contains GroupOffset.Queue; nil unless the group is a share group
 }
 
 // position returns a number that grows when the group finishes a record. The offset of a queue stays at a slow record.
-func (o *GroupOffset) position() uint64 {
+func (o *groupOffset) position() uint64 {
 	if o.Queue != nil {
 		return o.End - min(o.Lag, o.End)
 	}
@@ -73,7 +70,7 @@ func (o *GroupOffset) position() uint64 {
 // progress is what a caller may see of a group's progress.
 type progress struct {
 	members int
-	offsets []GroupOffset // in no order
+	offsets []groupOffset // in no order
 	hidden  int           // number of offsets in topics that the caller may not describe
 }
 
@@ -105,13 +102,16 @@ func (c *Coordinator) progressOf(caller *broker.Caller, d *groups.Description) (
 		}
 		if err == nil && o.Next >= 0 {
 			next := uint64(o.Next)
-			g.offsets = append(g.offsets, GroupOffset{p.Topic, p.Index, next, b.Stable, b.Stable - min(max(next, b.Start), b.Stable), nil})
+			g.offsets = append(g.offsets, groupOffset{GroupOffset: api.GroupOffset{
+				Topic: p.Topic, Partition: p.Index, Offset: next, Metadata: o.Metadata,
+				End: b.Stable, Lag: b.Stable - min(max(next, b.Start), b.Stable),
+			}})
 		}
 	}
 	return g
 }
 
-func totalLag(offsets []GroupOffset) (lag uint64) {
+func totalLag(offsets []groupOffset) (lag uint64) {
 	for _, o := range offsets {
 		lag += o.Lag
 	}
@@ -163,7 +163,7 @@ func (c *Coordinator) topicLags() (lags []Lag) {
 		g := c.progressOf(&system, &d)
 		byTopic, positions := map[string][]PartitionLag{}, map[string]uint64{}
 		for _, o := range g.offsets {
-			byTopic[o.Topic] = append(byTopic[o.Topic], PartitionLag{int(o.Partition), o.Lag, o.Queue, o.End})
+			byTopic[o.Topic] = append(byTopic[o.Topic], PartitionLag{int(o.Partition), o.Lag, o.queue, o.End})
 			positions[o.Topic] += o.position()
 		}
 		for topic, each := range byTopic {
@@ -223,12 +223,6 @@ const (
 	maxSampled     = 500
 )
 
-// LagSample is the lag of a group at one time.
-type LagSample struct {
-	Time int64  `json:"time" doc:"Unix time in milliseconds."`
-	Lag  uint64 `json:"lag"`
-}
-
 // lagHistory has the lags that this node has seen as the leader. It needs 3 MB at most, because it has hashes instead of names.
 type lagHistory struct {
 	mu      sync.Mutex
@@ -271,13 +265,13 @@ func (c *Coordinator) largestLags() (lags []hashedLag) {
 }
 
 // of returns the samples of a group, the oldest first.
-func (h *lagHistory) of(group string) []LagSample {
+func (h *lagHistory) of(group string) []api.LagSample {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	hash, samples := maphash.String(groupSeed, group), []LagSample{}
+	hash, samples := maphash.String(groupSeed, group), []api.LagSample{}
 	for _, s := range h.samples {
 		if i := slices.IndexFunc(s.lags, func(l hashedLag) bool { return l.group == hash }); i >= 0 {
-			samples = append(samples, LagSample{s.time.UnixMilli(), s.lags[i].lag})
+			samples = append(samples, api.LagSample{Time: s.time.UnixMilli(), Lag: s.lags[i].lag})
 		}
 	}
 	return samples

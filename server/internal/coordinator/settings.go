@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -15,53 +16,34 @@ import (
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
-// Any node accepts these requests, and passes them to the leader.
-
-var (
-	groupSettings    = api.Op[string, []groups.Setting]{Name: "group.settings", OnLeader: true}
-	configureGroup   = api.Op[SettingsChange, api.None]{Name: "group.configure", OnLeader: true}
-	configuredGroups = api.Op[api.None, []string]{Name: "group.configured", OnLeader: true}
-)
+var configuredGroups = api.Op[api.None, []string]{Name: "group.configured", OnLeader: true}
 
 func (c *Coordinator) handleSettings() {
-	broker.Handle(c.broker, groupSettings, c.settings)
-	broker.Handle(c.broker, configureGroup, c.configure)
+	broker.Handle(c.broker, api.DescribeGroupSettings, c.settings)
+	broker.Handle(c.broker, api.AlterGroup, c.configure)
 	broker.Handle(c.broker, configuredGroups, c.configured)
 }
 
-// Settings is [groups.Machine.Settings]. It needs the right describe-configs on the group, and a leader.
-func (c *Coordinator) Settings(caller *broker.Caller, group string) ([]groups.Setting, error) {
-	return broker.Call(caller, groupSettings, group)
-}
-
-func (c *Coordinator) settings(caller *broker.Caller, group string) (all []groups.Setting, err error) {
-	err = c.read(caller, wire.RightDescribeConfigs, group, func(m *txn.Machine, _ time.Time) error {
-		all = m.Settings(group)
+func (c *Coordinator) settings(caller *broker.Caller, g api.GroupName) (all api.GroupSettings, err error) {
+	err = c.read(caller, wire.RightDescribeConfigs, g.Group, func(m *txn.Machine, _ time.Time) error {
+		for _, s := range m.Settings(g.Group) {
+			all.Settings = append(all.Settings, api.GroupSetting(s))
+		}
 		return nil
 	})
 	return all, err
 }
 
-// SettingsChange changes settings of a group. Replace resets its other settings.
-type SettingsChange struct {
-	Group           string
-	Settings        []groups.SettingChange
-	Replace, DryRun bool
-}
-
-// Configure is [groups.Machine.Configure]. It needs the right alter-configs on the group, and a leader. A topic for dead letters
-// needs the right write. The caller pays for the settings.
-func (c *Coordinator) Configure(caller *broker.Caller, change SettingsChange) error {
-	_, err := broker.Call(caller, configureGroup, change)
-	return err
-}
-
-func (c *Coordinator) configure(caller *broker.Caller, s SettingsChange) (struct{}, error) {
+func (c *Coordinator) configure(caller *broker.Caller, s api.GroupChange) (struct{}, error) {
+	var changes []groups.SettingChange
+	for _, name := range slices.Sorted(maps.Keys(s.Settings)) {
+		changes = append(changes, groups.SettingChange{Name: name, Value: s.Settings[name]})
+	}
 	by := groups.Author{Owner: caller.Meter.Owner(), User: caller.User().Name, MayWrite: func(topic string) error {
 		return caller.CheckTopic(wire.RightWrite, topic)
 	}}
 	err := c.write(caller, wire.RightAlterConfigs, s.Group, func(m *txn.Machine, _ time.Time) (statelog.Change, error) {
-		change, err := m.Configure(s.Group, by, s.Settings, s.Replace)
+		change, err := m.Configure(s.Group, by, changes, s.Replace)
 		if s.DryRun {
 			change = statelog.Change{}
 		}
@@ -71,7 +53,7 @@ func (c *Coordinator) configure(caller *broker.Caller, s SettingsChange) (struct
 		return struct{}{}, err
 	}
 	var described []string
-	for _, setting := range s.Settings {
+	for _, setting := range changes {
 		described = append(described, setting.Name+"="+*cmp.Or(setting.Value, new("default")))
 	}
 	c.broker.LogChange(caller.Origin(), nil, "group altered", "group", s.Group, "settings", fault.Shorten(strings.Join(described, " ")), "replace", s.Replace)

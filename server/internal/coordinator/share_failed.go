@@ -16,11 +16,8 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// These requests list, redrive and forget the failed jobs of a share group. Any node accepts them, and passes them to the leader.
-// Their results are the JSON of the HTTP API.
-
 const (
-	// maxShownRanges bounds a [JobList], so that two of them fit into a frame between nodes. A partition counts as partitionRanges ranges.
+	// maxShownRanges bounds a jobList, so that two of them fit into a frame between nodes. A partition counts as partitionRanges ranges.
 	maxShownRanges, partitionRanges = 55_000, 4
 	// rangeMemory is about the memory, in bytes, for a range in a response.
 	rangeMemory = 200
@@ -29,84 +26,31 @@ const (
 	searchBytes, minSearchBytes = 256 << 20, 16 << 10
 )
 
-// JobQuery selects the failed jobs of a share group in Topic or, if that is "", in all its topics.
-type JobQuery struct {
-	Group, Topic string
-	// DeadLettered makes [Coordinator.ForgetJobs] also forget the jobs that have dead letters.
-	DeadLettered bool
+func (c *Coordinator) handleFailedJobs() {
+	broker.Handle(c.broker, api.ListFailedJobs, c.listFailedJobs)
+	broker.Handle(c.broker, api.RedriveJobs, c.redrive)
+	broker.Handle(c.broker, api.ForgetJobs, c.forgetJobs)
 }
 
-// JobList has the offsets of failed jobs.
-type JobList struct {
-	Count      uint64          `json:"count" doc:"Number of jobs. If they have more than about 50,000 ranges, it includes jobs that are not shown."`
-	Partitions []PartitionJobs `json:"partitions,omitempty"`
-
-	ranges int // counts up to maxShownRanges
+// jobList builds a list of at most about maxShownRanges ranges.
+type jobList struct {
+	api.JobList
+	ranges int
 }
 
-// PartitionJobs has failed jobs of one partition.
-type PartitionJobs struct {
-	Topic     string     `json:"topic"`
-	Partition int32      `json:"partition"`
-	Ranges    []JobRange `json:"ranges"`
-}
-
-// JobRange has consecutive jobs that have failed in the same way.
-type JobRange struct {
-	First uint64 `json:"first"`
-	Last  uint64 `json:"last"`
-	State string `json:"state" enum:"dead-lettered,rejected,exhausted,expired" doc:"In each state but dead-lettered, the jobs were dropped."`
-}
-
-func (l *JobList) add(p broker.PartitionRef, failures []share.Failure) {
-	var ranges []JobRange
+func (l *jobList) add(p broker.PartitionRef, failures []share.Failure) {
+	var ranges []api.JobRange
 	for _, f := range failures {
 		l.Count += f.End - f.First
 		if l.ranges < maxShownRanges {
 			l.ranges++
-			ranges = append(ranges, JobRange{f.First, f.End - 1, f.State.String()})
+			ranges = append(ranges, api.JobRange{First: f.First, Last: f.End - 1, State: f.State.String()})
 		}
 	}
 	if len(ranges) > 0 {
 		l.ranges += partitionRanges
-		l.Partitions = append(l.Partitions, PartitionJobs{p.Topic(), p.Index(), ranges})
+		l.Partitions = append(l.Partitions, api.PartitionJobs{Topic: p.Topic(), Partition: p.Index(), Ranges: ranges})
 	}
-}
-
-// FailedJobs is the result of the requests about failed jobs.
-type FailedJobs struct {
-	Jobs      JobList `json:"jobs" doc:"The jobs that have failed, or that the request has redriven or forgotten."`
-	Removed   JobList `json:"removed,omitzero" required:"false" doc:"The jobs that a redrive has left out, because their records were removed."`
-	Unlisted  uint64  `json:"unlisted" doc:"Number of older failed jobs whose offsets the group had no memory to keep."`
-	Unwritten int     `json:"unwritten_dead_letters,omitempty" doc:"Number of failed jobs that are not listed yet, because they wait for their dead letters."`
-}
-
-// FailedJobs lists the failed jobs in the topics that the caller may describe. It needs the permission describe on the group.
-func (c *Coordinator) FailedJobs(caller *broker.Caller, q JobQuery) (FailedJobs, error) {
-	return askForJobs(listFailedJobs, caller, q)
-}
-
-// Redrive makes a group deliver its failed jobs again. It needs the permission read on the group and on the topics. After an error,
-// some queues may have been redriven.
-func (c *Coordinator) Redrive(caller *broker.Caller, q JobQuery) (FailedJobs, error) {
-	return askForJobs(redriveJobs, caller, q)
-}
-
-// ForgetJobs removes the dropped jobs from a group's list of failed ones. Permissions and errors are as for [Coordinator.Redrive].
-func (c *Coordinator) ForgetJobs(caller *broker.Caller, q JobQuery) (FailedJobs, error) {
-	return askForJobs(forgetJobs, caller, q)
-}
-
-// askForJobs runs a request, and pays for a result that comes from another node.
-func askForJobs(op api.Op[JobQuery, FailedJobs], caller *broker.Caller, q JobQuery) (FailedJobs, error) {
-	result, err := broker.Call(caller, op, q)
-	if caller.Leads() {
-		return result, err
-	}
-	for _, p := range slices.Concat(result.Jobs.Partitions, result.Removed.Partitions) {
-		caller.Meter.TryTake(len(p.Ranges) * rangeMemory) // a lack of memory must not hide that a change was made
-	}
-	return result, err
 }
 
 // failedQueue is a queue with failed jobs.
@@ -117,7 +61,7 @@ type failedQueue struct {
 
 // failedQueues returns the selected queues that have failed jobs, and a result with the counts of the other failed jobs.
 // The caller needs a permission on the group and on the topics of these queues.
-func (c *Coordinator) failedQueues(caller *broker.Caller, right wire.Right, query JobQuery) (found []failedQueue, result FailedJobs, err error) {
+func (c *Coordinator) failedQueues(caller *broker.Caller, right wire.Right, query api.JobQuery) (found []failedQueue, result api.FailedJobs, err error) {
 	if err := caller.CheckGroup(right, query.Group); err != nil {
 		return nil, result, err
 	}
@@ -165,33 +109,37 @@ func (c *Coordinator) failedQueues(caller *broker.Caller, right wire.Right, quer
 	return found, result, err
 }
 
-func (c *Coordinator) listFailedJobs(caller *broker.Caller, query JobQuery) (FailedJobs, error) {
+func (c *Coordinator) listFailedJobs(caller *broker.Caller, query api.JobQuery) (api.FailedJobs, error) {
 	queues, result, err := c.failedQueues(caller, wire.RightDescribe, query)
 	if err != nil {
-		return FailedJobs{}, err
+		return api.FailedJobs{}, err
 	}
+	var jobs jobList
 	for _, q := range queues {
-		result.Jobs.add(q.partition, q.failures)
+		jobs.add(q.partition, q.failures)
 	}
+	result.Jobs = jobs.JobList
 	return result, nil
 }
 
-func (c *Coordinator) redrive(caller *broker.Caller, query JobQuery) (FailedJobs, error) {
+func (c *Coordinator) redrive(caller *broker.Caller, query api.JobQuery) (api.FailedJobs, error) {
 	queues, result, err := c.failedQueues(caller, wire.RightRead, query)
 	if err != nil {
-		return FailedJobs{}, err
+		return api.FailedJobs{}, err
 	}
 	search := recordSearch{caller: caller, budget: searchBytes}
+	var gone jobList
 	present := map[uint32][]share.Range{}
 	for _, q := range queues {
 		number := q.partition.Number()
 		ranges, removed, err := search.divide(q, c.logStart(number))
 		if err != nil {
-			return FailedJobs{}, err
+			return api.FailedJobs{}, err
 		}
 		present[number] = ranges
-		result.Removed.add(q.partition, removed)
+		gone.add(q.partition, removed)
 	}
+	result.Removed = gone.JobList
 	result.Jobs, err = c.changeFailures(queues, func(m *share.Machine, partition uint32) (statelog.Change, []share.Failure) {
 		return m.Redrive(query.Group, partition, present[partition])
 	})
@@ -199,22 +147,23 @@ func (c *Coordinator) redrive(caller *broker.Caller, query JobQuery) (FailedJobs
 	return result, err
 }
 
-func (c *Coordinator) forgetJobs(caller *broker.Caller, query JobQuery) (FailedJobs, error) {
-	queues, _, err := c.failedQueues(caller, wire.RightRead, query)
+func (c *Coordinator) forgetJobs(caller *broker.Caller, query api.JobsToForget) (api.FailedJobs, error) {
+	queues, _, err := c.failedQueues(caller, wire.RightRead, query.JobQuery)
 	if err != nil {
-		return FailedJobs{}, err
+		return api.FailedJobs{}, err
 	}
 	jobs, err := c.changeFailures(queues, func(m *share.Machine, partition uint32) (statelog.Change, []share.Failure) {
 		return m.ForgetFailures(query.Group, partition, query.DeadLettered)
 	})
 	c.broker.LogChange(caller.Origin(), err, "failed jobs forgotten", "group", query.Group, "count", jobs.Count)
-	return FailedJobs{Jobs: jobs}, err
+	return api.FailedJobs{Jobs: jobs}, err
 }
 
 // changeFailures makes a change for each queue, and then waits for all of them. It returns the jobs that the changes concern.
 func (c *Coordinator) changeFailures(
 	queues []failedQueue, decide func(m *share.Machine, partition uint32) (statelog.Change, []share.Failure),
-) (jobs JobList, err error) {
+) (_ api.JobList, err error) {
+	var jobs jobList
 	committed := make(chan error, len(queues))
 	for _, q := range queues {
 		err := c.runner.Begin(c.limits.Stopping, func(m *txn.Machine, _ time.Time) statelog.Change {
@@ -224,13 +173,13 @@ func (c *Coordinator) changeFailures(
 			return change
 		})
 		if err != nil {
-			return jobs, err
+			return jobs.JobList, err
 		}
 	}
 	for range queues {
 		err = cmp.Or(err, <-committed) // each append and barrier ends, at the latest with the node's timeout
 	}
-	return jobs, err
+	return jobs.JobList, err
 }
 
 // recordSearch finds out which failed jobs still have their records.

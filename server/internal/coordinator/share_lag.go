@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/txn"
 	"github.com/zue-log/zue/storage/batch"
@@ -14,14 +15,9 @@ import (
 // One request or scrape reads about ageBytes of batches to find the ages of records. Each read counts as at least minAgeBytes.
 const ageBytes, minAgeBytes = 64 << 20, 16 << 10
 
-// QueueState is the part of a [GroupOffset] that only a share group has.
+// QueueState is the state of a share group in a partition, with the offsets from which its age is measured.
 type QueueState struct {
-	Locked  int      `json:"locked" doc:"Records that workers have now."`
-	Delayed int      `json:"delayed" doc:"Records that wait for a retry."`
-	Dropped uint64   `json:"dropped" doc:"Records that were given up without a dead letter, and neither redriven nor forgotten since."`
-	Dead    int      `json:"unwritten_dead_letters" doc:"Records that wait for their dead letters."`
-	Age     *float64 `json:"oldest_age_seconds" doc:"Of the first record that is not done. null without one, or after 64 MiB of reads."`
-
+	api.QueueState
 	backlog broker.Span
 }
 
@@ -37,8 +33,10 @@ func (c *Coordinator) queueProgress(caller *broker.Caller, group string) (g prog
 	for _, q := range queues {
 		if q.Exists {
 			backlog := broker.Span{Partition: broker.Numbered(q.Partition.Number()), From: q.Start, End: q.End, Committed: committed}
-			state := &QueueState{Locked: q.Locked, Delayed: q.Delayed, Dropped: q.Dropped, Dead: q.Dead, backlog: backlog}
-			g.offsets = append(g.offsets, GroupOffset{q.Partition.Topic(), q.Partition.Index(), q.Start, q.End, q.Backlog, state})
+			state := &QueueState{api.QueueState{Locked: q.Locked, Delayed: q.Delayed, Dropped: q.Dropped, Dead: q.Dead}, backlog}
+			g.offsets = append(g.offsets, groupOffset{queue: state, GroupOffset: api.GroupOffset{
+				Topic: q.Partition.Topic(), Partition: q.Partition.Index(), Offset: q.Start, End: q.End, Lag: q.Backlog, Queue: &state.QueueState,
+			}})
 		}
 	}
 	return g

@@ -33,17 +33,11 @@ const (
 var (
 	receiveJobs     = api.Op[Receive, Received]{Name: "queue.receive", OnLeader: true}
 	acknowledgeJobs = api.Op[Acknowledgement, Acknowledged]{Name: "queue.acknowledge", OnLeader: true}
-	listFailedJobs  = api.Op[JobQuery, FailedJobs]{Name: "queue.failed", OnLeader: true}
-	redriveJobs     = api.Op[JobQuery, FailedJobs]{Name: "queue.redrive", OnLeader: true}
-	forgetJobs      = api.Op[JobQuery, FailedJobs]{Name: "queue.forget", OnLeader: true}
 )
 
 func (c *Coordinator) handleQueues() {
 	broker.Handle(c.broker, receiveJobs, c.receive)
 	broker.Handle(c.broker, acknowledgeJobs, c.acknowledge)
-	broker.Handle(c.broker, listFailedJobs, c.listFailedJobs)
-	broker.Handle(c.broker, redriveJobs, c.redrive)
-	broker.Handle(c.broker, forgetJobs, c.forgetJobs)
 }
 
 // Receive is a request for records of all partitions of a topic.

@@ -10,20 +10,17 @@ import (
 	"github.com/zue-log/zue/server/internal/share"
 )
 
-// SettingType is the type of the values of a setting.
-type SettingType int
-
-// The types of settings.
+// The types of the values of settings.
 const (
-	Number SettingType = iota
-	Boolean
-	Text
+	Number  = "number"
+	Boolean = "boolean"
+	Text    = "text"
 )
 
 // settingRule describes a setting of groups.
 type settingRule struct {
 	name, usual, doc string
-	kind             SettingType
+	kind             string
 	// parse returns a value in its usual form, and whether it is valid. want describes the valid ones.
 	parse func(string) (string, bool)
 	want  string

@@ -17,7 +17,7 @@ import (
 // Setting is a setting of a group.
 type Setting struct {
 	Name, Value, Default, Doc string
-	Type                      SettingType
+	Type                      string // Number, Boolean or Text
 	// Own reports that the group has set Value.
 	Own bool
 }

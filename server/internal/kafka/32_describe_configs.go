@@ -5,7 +5,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	netapi "github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
 )
 
@@ -91,12 +93,12 @@ func (s *session) resourceConfigs(r configResource, b *brokers, node []config) (
 }
 
 func (s *session) groupConfigs(group string) (configs []config, err error) {
-	settings, err := s.options.Coordinator.Settings(&s.caller, group)
+	all, err := broker.Call(&s.caller, netapi.DescribeGroupSettings, netapi.GroupName{Group: group})
 	if err != nil {
 		return nil, err
 	}
-	for i := range settings {
-		configs = append(configs, groupConfig(&settings[i]))
+	for i := range all.Settings {
+		configs = append(configs, groupConfig(&all.Settings[i]))
 	}
 	return configs, nil
 }

@@ -6,11 +6,10 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	netapi "github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/fault"
-	"github.com/zue-log/zue/server/internal/groups"
 )
 
 // IncrementalAlterConfigs changes some settings of topics and groups. Right: alter-configs on each resource. See alterConfigs for the rules.
@@ -108,18 +107,19 @@ func (s *session) alterGroup(a *alteration, b *brokers, dryRun bool) error {
 	if err := s.checkResource(a.configResource, wire.RightAlterConfigs, b); err != nil {
 		return err
 	}
-	change := coordinator.SettingsChange{Group: a.name, Replace: a.replace, DryRun: dryRun}
+	change := netapi.GroupChange{Group: a.name, Settings: map[string]*string{}, Replace: a.replace, DryRun: dryRun}
 	for _, c := range a.settings {
 		switch c.Op {
 		case broker.SetSetting:
-			change.Settings = append(change.Settings, groups.SettingChange{Name: c.Name, Value: &c.Value})
+			change.Settings[c.Name] = &c.Value
 		case broker.UnsetSetting:
-			change.Settings = append(change.Settings, groups.SettingChange{Name: c.Name})
+			change.Settings[c.Name] = nil
 		default:
 			return fault.New(fault.InvalidSetting, "%s: no setting of a group is a list", c.Name)
 		}
 	}
-	return s.options.Coordinator.Configure(&s.caller, change)
+	_, err := broker.Call(&s.caller, netapi.AlterGroup, change)
+	return err
 }
 
 // removesUnknown reports whether a change removes a setting that does not exist, which Kafka allows.

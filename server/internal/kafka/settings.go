@@ -9,6 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	netapi "github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/groups"
@@ -23,7 +24,7 @@ type config struct {
 	doc         string
 	// At most one of these is set.
 	topic *broker.Setting
-	group *groups.Setting
+	group *netapi.GroupSetting
 }
 
 var configTypes = map[broker.SettingType]kmsg.ConfigType{
@@ -92,11 +93,11 @@ func topicConfig(s *broker.Setting) config {
 	return c
 }
 
-var groupConfigTypes = map[groups.SettingType]kmsg.ConfigType{
+var groupConfigTypes = map[string]kmsg.ConfigType{
 	groups.Number: kmsg.ConfigTypeInt, groups.Boolean: kmsg.ConfigTypeBoolean, groups.Text: kmsg.ConfigTypeString,
 }
 
-func groupConfig(s *groups.Setting) config {
+func groupConfig(s *netapi.GroupSetting) config {
 	c := config{name: s.Name, value: s.Value, kind: groupConfigTypes[s.Type], source: kmsg.ConfigSourceDefaultConfig, doc: s.Doc, group: s}
 	if s.Own {
 		c.source = kmsg.ConfigSourceGroupConfig

@@ -36,7 +36,6 @@ func (s *Server) addAPI() {
 	addAppends(api)
 	addReads(api)
 	addTopics(api)
-	addGroups(api)
 	addQueues(api)
 	handle(api, "GET /v1/users", "listUsers", "List all users for an administrator, and otherwise the own user", listUsers)
 	handle(api, "GET /v1/cluster", "describeCluster", "Describe the state of all nodes", s.describeCluster)

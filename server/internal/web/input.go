@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
-	"time"
 	"unicode/utf8"
 
 	"github.com/zue-log/zue/server/internal/fault"
@@ -77,11 +76,6 @@ func checkEncoding(header http.Header) error {
 		}
 	}
 	return nil
-}
-
-// firstTimestampFrom returns the earliest timestamp, in milliseconds, that is not before a time. The log cannot search before 1970.
-func firstTimestampFrom(t time.Time) int64 {
-	return max(t.Add(time.Millisecond-time.Nanosecond).UnixMilli(), 0)
 }
 
 // structureMemory estimates the bytes that decoding needs for the arrays and objects of a body. The value of a record is only

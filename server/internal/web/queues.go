@@ -72,7 +72,6 @@ func addQueues(api huma.API) {
 	op.Responses["200"].Content = map[string]*huma.MediaType{jsonType: {Schema: schemaOf[received](api.OpenAPI())}}
 	describeBody[acknowledgement](api, handle(api, "POST /v1/queues/{group}/acknowledge", "acknowledge",
 		"Accept, release, postpone, reject or renew deliveries, and append results, all or nothing", acknowledge))
-	addFailedJobs(api)
 }
 
 func receive(x *session, in *jobsOfGroup) (*struct{}, error) {
@@ -225,4 +224,9 @@ func invalidReceipts(a *coordinator.Acknowledgement, positions []int) error {
 		e.receipts = append(e.receipts, receiptText(a.Outcomes[i].Receipt))
 	}
 	return e
+}
+
+// GroupPath is the parameter of the paths of one group. It is exported for huma.
+type GroupPath struct {
+	Group string `path:"group" minLength:"1" maxLength:"1024" example:"billing"`
 }

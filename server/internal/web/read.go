@@ -158,7 +158,7 @@ func (r *read) seek(backward bool) error {
 	case r.Offset.set:
 		return r.reader.SeekOffset(uint64(r.Offset.value))
 	case r.Since.set:
-		return r.reader.SeekTime(firstTimestampFrom(r.Since.value))
+		return r.reader.SeekTime(broker.FirstTimestampFrom(r.Since.value))
 	case r.From == "end" || r.From == "" && backward:
 		return r.reader.SeekEnd()
 	}

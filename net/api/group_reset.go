@@ -1,0 +1,59 @@
+package api
+
+// ResetGroup changes all selected offsets or none. It needs the permission read on the group and on the topics.
+//
+// It refuses an offset that the argument spells out and that the partition does not have, because a typing error must not skip a backlog.
+// An offset that the server computes stops at the log start offset, or at the last stable offset.
+var ResetGroup = Op[Reset, ResetResult]{
+	Name: "group.reset", HTTP: "POST /v1/groups/{group}/reset", OnLeader: true,
+	Summary: "Let a group without members continue at other offsets",
+}
+
+// The positions that [Reset.To] can name.
+const (
+	Earliest = "earliest"
+	Latest   = "latest"
+)
+
+// Reset moves a group. It has exactly one of To, Shift, ToGroup and Offsets.
+type Reset struct {
+	Group string `json:"group" alias:"name" maxLength:"1024" example:"billing"`
+
+	To      string      `json:"to,omitempty" maxLength:"64" example:"earliest" doc:"earliest or start, latest or end, an offset that all partitions have, or a time in RFC 3339."`
+	Shift   *int64      `json:"shift,omitempty" doc:"Add this number to each offset."`
+	ToGroup string      `json:"to_group,omitempty" maxLength:"1024" doc:"Take the offsets of this group."`
+	Offsets []NewOffset `json:"offsets,omitempty" maxItems:"10000" doc:"Take these offsets, which the partitions must have."`
+
+	Topics     []string `json:"topics,omitempty" minItems:"1" maxItems:"10000" doc:"By default, the topics of offsets, of to_group, or else of the group's own offsets."`
+	Topic      string   `json:"topic,omitempty" pattern:"^[a-zA-Z0-9._-]{1,249}$" patternDescription:"up to 249 letters, digits, dots, _ and -" doc:"Short for one element of topics."`
+	Partitions []int32  `json:"partitions,omitempty" minItems:"1" maxItems:"10000" doc:"Only these partitions of each topic."`
+
+	Create bool `json:"create,omitempty" doc:"Create the group if it does not exist."`
+	Share  bool `json:"share,omitempty" doc:"The group must be a share group, or is created as one."`
+	DryRun bool `json:"dry_run,omitempty" doc:"Only show the changes."`
+}
+
+// Repeatable implements [Repeater]: a second shift would move the group twice.
+func (r Reset) Repeatable() bool { return r.Shift == nil || r.DryRun }
+
+// NewOffset is an offset at which a group continues.
+type NewOffset struct {
+	Topic     string `json:"topic" pattern:"^[a-zA-Z0-9._-]{1,249}$" patternDescription:"up to 249 letters, digits, dots, _ and -"`
+	Partition int32  `json:"partition" minimum:"0" maximum:"2147483647"`
+	Offset    uint64 `json:"offset" maximum:"9007199254740991"`
+	Metadata  string `json:"metadata,omitempty" doc:"Kafka's clients get it with the offset. A share group ignores it."`
+}
+
+// ResetResult has the changes of a reset, sorted by topic and partition.
+type ResetResult struct {
+	Offsets    []ResetOffset `json:"offsets"`
+	HasMembers bool          `json:"has_members,omitempty" doc:"The group has members, so only a dry run succeeds."`
+}
+
+// ResetOffset is the change of a group's offset in a partition.
+type ResetOffset struct {
+	Topic     string  `json:"topic"`
+	Partition int32   `json:"partition"`
+	From      *uint64 `json:"from" doc:"null if the group had no offset."`
+	To        uint64  `json:"to"`
+}

@@ -1,0 +1,181 @@
+package api
+
+// The types of groups.
+const (
+	ClassicGroup  = "classic"
+	ConsumerGroup = "consumer"
+	ShareGroup    = "share"
+)
+
+// MaxGroupMembers and MaxGroupOffsets bound a [Group]. The latter also bounds its members' partitions and topics, and a [Reset].
+const (
+	MaxGroupMembers = 1000
+	MaxGroupOffsets = 10_000
+)
+
+// ListGroups lists groups. Their lags and topics count only the topics that the user may describe.
+var ListGroups = Op[GroupQuery, GroupList]{
+	Name: "group.list", HTTP: "GET /v1/groups", OnLeader: true,
+	Summary: "List the groups that the user may describe",
+}
+
+// GroupQuery selects a page of groups.
+type GroupQuery struct {
+	Listing
+	Sort  string `json:"sort,omitempty" enum:"name,members,lag" default:"name"`
+	After string `json:"after,omitempty" maxLength:"1024" doc:"Only names after this one. Unlike skip, it misses no group if others are deleted."`
+	Topic string `json:"topic,omitempty" pattern:"^[a-zA-Z0-9._-]{1,249}$" patternDescription:"up to 249 letters, digits, dots, _ and -" doc:"Only groups with offsets in this topic, and their lag in it."`
+}
+
+// GroupList is a page of groups.
+type GroupList struct {
+	Count  int            `json:"count" doc:"Number of all matching groups."`
+	Groups []GroupSummary `json:"groups"`
+}
+
+// GroupSummary describes a group in a list.
+type GroupSummary struct {
+	Name    string   `json:"name"`
+	Type    string   `json:"type" enum:"classic,consumer,share"`
+	State   string   `json:"state"`
+	Members int      `json:"members"`
+	Lag     uint64   `json:"lag"`
+	Topics  []string `json:"topics" doc:"The first 10 topics in which the group has offsets."`
+	Hidden  int      `json:"hidden_offsets,omitempty" doc:"The number of offsets that the lag leaves out, because the user may not describe their topics."`
+}
+
+// DescribeGroup needs the permission describe on the group. It leaves out the topics that the user may not describe.
+var DescribeGroup = Op[GroupSelection, Group]{
+	Name: "group.describe", HTTP: "GET /v1/groups/{group}", OnLeader: true,
+	Summary: "Describe a group",
+}
+
+// GroupSelection names a group, and optionally one of its topics.
+type GroupSelection struct {
+	Group string `json:"group" alias:"name" maxLength:"1024" example:"billing"`
+	Topic string `json:"topic,omitempty" pattern:"^[a-zA-Z0-9._-]{1,249}$" patternDescription:"up to 249 letters, digits, dots, _ and -" doc:"Only the offsets in this topic, with their metadata."`
+}
+
+// Group describes a group.
+type Group struct {
+	Name     string        `json:"name"`
+	Type     string        `json:"type" enum:"classic,consumer,share"`
+	State    string        `json:"state"`
+	Protocol string        `json:"protocol" doc:"The assignor."`
+	Lag      uint64        `json:"lag"`
+	Members  []GroupMember `json:"members" doc:"At most 1,000."`
+	Offsets  []GroupOffset `json:"offsets" doc:"At most the 10,000 with the largest lag."`
+	History  []LagSample   `json:"history" doc:"The lag during the last hour, as far as this leader has seen it. Empty if offsets are hidden."`
+	Hidden   int           `json:"hidden_offsets" doc:"The number of offsets in topics that the user may not describe. The lag does not count them."`
+}
+
+// GroupMember describes a member of a group.
+type GroupMember struct {
+	ID           string        `json:"id"`
+	Instance     *string       `json:"instance,omitempty"`
+	ClientID     string        `json:"client_id"`
+	Host         string        `json:"host"`
+	Assignment   []Assignment  `json:"assignment"`
+	Type         string        `json:"type" enum:"classic,consumer,share" doc:"The protocol that the member uses. A consumer group can have classic members."`
+	Subscription *Subscription `json:"subscription,omitempty" doc:"Not for a classic group."`
+}
+
+// Assignment has the partitions of a topic that a member reads.
+type Assignment struct {
+	Topic      string  `json:"topic"`
+	Partitions []int32 `json:"partitions"`
+}
+
+// Subscription has the topics that a member wants to read.
+type Subscription struct {
+	Topics     []string `json:"topics"`
+	Pattern    string   `json:"pattern,omitempty"`
+	Hidden     bool     `json:"hidden_topics,omitempty" doc:"The member also reads topics that the user may not describe."`
+	Surplus    int      `json:"surplus" doc:"Number of partitions that the member must give up."`
+	Missing    int      `json:"missing" doc:"Number of partitions for which the member waits."`
+	Restarting bool     `json:"restarting,omitempty" doc:"The member is static and has left, and its session has not ended."`
+}
+
+// GroupOffset is the offset of a group in a partition.
+type GroupOffset struct {
+	Topic     string      `json:"topic"`
+	Partition int32       `json:"partition"`
+	Offset    uint64      `json:"offset" doc:"The group continues there. For a share group, the first offset that is not done."`
+	End       uint64      `json:"end" doc:"The partition's stable end, or its end for a share group with read_uncommitted."`
+	Lag       uint64      `json:"lag" doc:"For a share group, the offsets that are not done."`
+	Queue     *QueueState `json:"queue,omitempty" doc:"Only for a share group."`
+	Metadata  string      `json:"metadata,omitempty" doc:"What the client has committed with the offset. Only if the request names a topic."`
+}
+
+// QueueState is the part of a [GroupOffset] that only a share group has.
+type QueueState struct {
+	Locked  int      `json:"locked" doc:"Records that workers have now."`
+	Delayed int      `json:"delayed" doc:"Records that wait for a retry."`
+	Dropped uint64   `json:"dropped" doc:"Records that were given up without a dead letter, and neither redriven nor forgotten since."`
+	Dead    int      `json:"unwritten_dead_letters" doc:"Records that wait for their dead letters."`
+	Age     *float64 `json:"oldest_age_seconds" doc:"Of the first record that is not done. null without one, or after 64 MiB of reads."`
+}
+
+// LagSample is the lag of a group at one time.
+type LagSample struct {
+	Time int64  `json:"time" doc:"Unix time in milliseconds."`
+	Lag  uint64 `json:"lag"`
+}
+
+// DeleteGroup needs the permission delete on the group. The settings of its name stay.
+var DeleteGroup = Op[GroupName, None]{
+	Name: "group.delete", HTTP: "DELETE /v1/groups/{group}", OnLeader: true,
+	Summary: "Delete a group without members",
+}
+
+// GroupName names a group.
+type GroupName struct {
+	Group string `json:"group" alias:"name" maxLength:"1024" example:"billing"`
+}
+
+// DeleteGroupOffsets needs the permission delete on the group, and read on the topic. No member may read the topic.
+var DeleteGroupOffsets = Op[GroupTopic, None]{
+	Name: "group.delete-offsets", HTTP: "DELETE /v1/groups/{group}/offsets/{topic}", OnLeader: true,
+	Summary: "Delete a group's offsets in a topic",
+}
+
+// GroupTopic names a group and one of its topics.
+type GroupTopic struct {
+	Group string `json:"group" alias:"name" maxLength:"1024" example:"billing"`
+	Topic string `json:"topic" pattern:"^[a-zA-Z0-9._-]{1,249}$" patternDescription:"up to 249 letters, digits, dots, _ and -" example:"orders"`
+}
+
+// DescribeGroupSettings needs the permission describe-configs on the group, which need not exist.
+var DescribeGroupSettings = Op[GroupName, GroupSettings]{
+	Name: "group.settings", HTTP: "GET /v1/groups/{group}/settings", OnLeader: true,
+	Summary: "Show the settings of a group",
+}
+
+// GroupSettings has all settings of a group, sorted by name.
+type GroupSettings struct {
+	Settings []GroupSetting `json:"settings"`
+}
+
+// GroupSetting is a setting of a group.
+type GroupSetting struct {
+	Name    string `json:"name"`
+	Value   string `json:"value"`
+	Default string `json:"default"`
+	Doc     string `json:"doc"`
+	Type    string `json:"type" enum:"number,boolean,text"`
+	Own     bool   `json:"own" doc:"The group has set the value."`
+}
+
+// AlterGroup needs the permission alter-configs on the group, which need not exist, and write on a topic for dead letters.
+var AlterGroup = Op[GroupChange, None]{
+	Name: "group.alter", HTTP: "PATCH /v1/groups/{group}/settings", OnLeader: true,
+	Summary: "Change the settings of a group",
+}
+
+// GroupChange changes settings of a group, all or none.
+type GroupChange struct {
+	Group    string             `json:"group" alias:"name" maxLength:"1024" example:"billing"`
+	Settings map[string]*string `json:"settings,omitempty" doc:"null restores the default."`
+	Replace  bool               `json:"replace,omitempty" doc:"Restore the defaults of all other settings."`
+	DryRun   bool               `json:"dry_run,omitempty" doc:"Only check the change."`
+}

@@ -1,0 +1,253 @@
+package coordinator
+
+import (
+	"cmp"
+	"errors"
+	"maps"
+	"math"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/groups"
+)
+
+// resetGroup changes all offsets in one entry, except that a share group needs one for each [share.MaxMoves] partitions.
+func (c *Coordinator) resetGroup(caller *broker.Caller, r api.Reset) (result api.ResetResult, err error) {
+	if err := caller.CheckGroup(wire.RightRead, r.Group); err != nil {
+		return result, err
+	}
+	leave, err := caller.Meter.EnterChange()
+	if err != nil {
+		return result, err
+	}
+	defer leave()
+	d, old, err := c.inspect(caller, r.Group)
+	shares := d.Kind == groups.Share
+	switch {
+	case errors.Is(err, fault.UnknownGroup) && r.Create:
+		shares = r.Share
+	case err != nil:
+		return result, err
+	case r.Share && !shares:
+		return result, fault.New(fault.ChangeRefused, "group %.250q exists, and is not a share group: delete it, or use another name", r.Group)
+	}
+	offsets, err := c.planReset(caller, &r, old)
+	if err != nil {
+		return result, err
+	}
+	result.Offsets = changesOf(old, offsets)
+	switch {
+	case r.DryRun:
+		result.HasMembers = len(d.Members) > 0
+	case shares:
+		err = c.MoveQueues(caller, r.Group, offsets)
+	default:
+		err = c.Commit(caller, r.Group, groups.CommitRequest{Sender: groups.Sender{Generation: -1}}, offsets, false)
+	}
+	refused := firstRefusal(offsets)
+	if err == nil && refused != nil && slices.ContainsFunc(offsets, func(o Offset) bool { return o.Err == nil }) {
+		// A topic or a permission has gone since the plan. The kind tells the client that something was applied.
+		return result, fault.New(fault.IO, "only some offsets were changed: %v", refused)
+	}
+	return result, explainRefusal(r.Group, cmp.Or(err, refused))
+}
+
+// partitionName identifies a partition as a client does.
+type partitionName struct {
+	topic string
+	index int32
+}
+
+func changesOf(old progress, offsets []Offset) (changes []api.ResetOffset) {
+	before := map[partitionName]*uint64{}
+	for _, o := range old.offsets {
+		before[partitionName{o.Topic, o.Partition}] = new(o.Offset)
+	}
+	for _, o := range offsets {
+		topic, index := o.Partition.Topic(), o.Partition.Index()
+		changes = append(changes, api.ResetOffset{Topic: topic, Partition: index, From: before[partitionName{topic, index}], To: uint64(o.Next)})
+	}
+	return changes
+}
+
+// planReset returns the offsets to commit. base has the group's own offsets.
+func (c *Coordinator) planReset(caller *broker.Caller, r *api.Reset, base progress) (offsets []Offset, err error) {
+	if r.ToGroup != "" {
+		if _, base, err = c.inspect(caller, r.ToGroup); err != nil {
+			return nil, err
+		}
+	}
+	target, err := targetOf(r, base)
+	if err != nil {
+		return nil, err
+	}
+	topics, err := topicsToReset(r, base)
+	if err != nil {
+		return nil, err
+	}
+	slices.Sort(r.Partitions)
+	for _, name := range topics {
+		t, err := caller.Topic(name)
+		if errors.Is(err, fault.UnknownTopic) {
+			err = fault.New(fault.UnknownTopic, "topic %.250q does not exist", name)
+		}
+		if err = cmp.Or(caller.CheckTopic(wire.RightRead, name), err); err != nil {
+			return nil, err
+		}
+		selected, err := target.offsetsIn(t, r.Partitions)
+		if err != nil {
+			return nil, err
+		}
+		if len(offsets)+len(selected) > api.MaxGroupOffsets {
+			return nil, fault.New(fault.InvalidPartitions, "a reset can have at most %d partitions: name fewer topics", api.MaxGroupOffsets)
+		}
+		offsets = append(offsets, selected...)
+	}
+	if len(offsets) == 0 {
+		return nil, fault.New(fault.ChangeRefused, "there is no offset for these partitions to start from")
+	}
+	if err := caller.Meter.Take(len(offsets) * shownMemory); err != nil {
+		return nil, err
+	}
+	failures := make([]error, len(offsets)) // the message should name the first partition, and not the quickest
+	err = caller.EachPartition(len(offsets), func(i int) error {
+		failures[i] = target.fit(caller, &offsets[i])
+		return failures[i]
+	})
+	return offsets, cmp.Or(cmp.Or(failures...), err)
+}
+
+// topicsToReset returns the sorted topics of a reset. base has the offsets of the other group, or else the group's own.
+func topicsToReset(r *api.Reset, base progress) ([]string, error) {
+	topics := r.Topics
+	switch {
+	case r.Topic != "":
+		topics = append(topics, r.Topic)
+	case len(topics) > 0:
+	case len(r.Offsets) > 0:
+		for _, o := range r.Offsets {
+			topics = append(topics, o.Topic)
+		}
+	case base.hidden > 0:
+		return nil, fault.New(fault.TopicForbidden, "the group also has offsets in topics that the user may not read: name a topic")
+	case len(base.offsets) == 0:
+		return nil, fault.New(fault.ChangeRefused, "the group has no offsets that say which topics to reset: name a topic")
+	default:
+		topics = topicsOf(base.offsets)
+	}
+	slices.Sort(topics)
+	return slices.Compact(topics), nil
+}
+
+// resetTarget says where a reset moves a group.
+type resetTarget struct {
+	// byTopic has an offset for each partition that moves. If it is nil, all partitions move to time or, without that, to offset.
+	byTopic map[string]map[int32]groups.Offset
+	time    *time.Time
+	offset  int64
+	// exact says that the client has spelled out the offsets, so that the partitions must have them.
+	exact bool
+}
+
+func targetOf(r *api.Reset, base progress) (t resetTarget, err error) {
+	ways := []bool{r.To != "", r.Shift != nil, r.ToGroup != "", len(r.Offsets) > 0}
+	if len(slices.DeleteFunc(ways, func(given bool) bool { return !given })) != 1 {
+		return t, fault.New(fault.ChangeRefused, "a reset needs exactly one of to, shift, to_group and offsets")
+	}
+	if r.To != "" {
+		return parseTarget(r.To)
+	}
+	t = resetTarget{byTopic: map[string]map[int32]groups.Offset{}, exact: len(r.Offsets) > 0}
+	wanted := r.Offsets
+	if !t.exact {
+		shift := *cmp.Or(r.Shift, new(int64))
+		for _, o := range base.offsets {
+			next := int64(o.Offset) + min(shift, math.MaxInt64-int64(o.Offset))
+			wanted = append(wanted, api.NewOffset{Topic: o.Topic, Partition: o.Partition, Offset: uint64(max(next, 0))})
+		}
+	}
+	for _, o := range wanted {
+		if err := t.add(o); err != nil {
+			return t, err
+		}
+	}
+	return t, nil
+}
+
+func parseTarget(to string) (resetTarget, error) {
+	switch to {
+	case api.Earliest, "start":
+		return resetTarget{}, nil
+	case api.Latest, "end":
+		return resetTarget{offset: math.MaxInt64}, nil
+	}
+	if offset, err := strconv.ParseUint(to, 10, 63); err == nil {
+		return resetTarget{offset: int64(offset), exact: true}, nil
+	}
+	if at, err := time.Parse(time.RFC3339, to); err == nil {
+		return resetTarget{time: &at}, nil
+	}
+	return resetTarget{}, fault.New(fault.ChangeRefused, "to %q: must be earliest, latest, an offset, or a time such as 2026-01-05T10:00:00Z", to)
+}
+
+func (t *resetTarget) add(o api.NewOffset) error {
+	if _, twice := t.byTopic[o.Topic][o.Partition]; twice {
+		return fault.New(fault.ChangeRefused, "%s/%d is given twice", o.Topic, o.Partition)
+	}
+	offset := groups.Offset{Next: int64(o.Offset), Metadata: o.Metadata}
+	if offset.Check() != nil {
+		return fault.New(fault.ChangeRefused, "the metadata of %s/%d: must have at most %d characters", o.Topic, o.Partition, groups.MaxMetadata)
+	}
+	if t.byTopic[o.Topic] == nil {
+		t.byTopic[o.Topic] = map[int32]groups.Offset{}
+	}
+	t.byTopic[o.Topic][o.Partition] = offset
+	return nil
+}
+
+// offsetsIn returns the wanted offsets in a topic, which may be outside of their partitions. only is empty, or has the sorted
+// partitions that may move.
+func (t *resetTarget) offsetsIn(topic broker.Topic, only []int32) (offsets []Offset, err error) {
+	for _, index := range append(slices.Sorted(maps.Keys(t.byTopic[topic.Name])), only...) {
+		if index < 0 || int(index) >= len(topic.Partitions) {
+			return nil, fault.New(fault.UnknownTopic, "topic %q has no partition %d", topic.Name, index)
+		}
+	}
+	for i := range topic.Partitions {
+		if _, selected := slices.BinarySearch(only, int32(i)); len(only) > 0 && !selected {
+			continue
+		}
+		wanted, listed := t.byTopic[topic.Name][int32(i)]
+		if t.byTopic == nil {
+			wanted.Next = t.offset
+		} else if !listed {
+			continue
+		}
+		wanted.Epoch = broker.NoEpoch
+		offsets = append(offsets, Offset{Partition: topic.Partition(i), Offset: wanted})
+	}
+	return offsets, nil
+}
+
+// fit turns a wanted offset into one that its partition has. This is the one rule for all resets: see [api.ResetGroup].
+func (t *resetTarget) fit(caller *broker.Caller, o *Offset) error {
+	wanted := uint64(o.Next)
+	bounds, err := caller.Bounds(o.Partition)
+	if err == nil && t.time != nil {
+		wanted, _, err = caller.OffsetForTime(o.Partition, broker.FirstTimestampFrom(*t.time))
+	}
+	if err != nil {
+		return err
+	}
+	within := min(max(wanted, bounds.Start), bounds.Stable)
+	if t.exact && within != wanted {
+		return fault.New(fault.OutOfRange, "offset %d of %s: must be between its first offset, %d, and its end, %d", wanted, o.name(), bounds.Start, bounds.Stable)
+	}
+	o.Next = int64(within)
+	return nil
+}

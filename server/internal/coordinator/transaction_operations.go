@@ -1,0 +1,72 @@
+package coordinator
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/txn"
+)
+
+// maxListedBytes bounds the JSON of a list of transactions, so that it fits into a frame.
+const maxListedBytes = 4 << 20
+
+func (c *Coordinator) handleTransactions() {
+	broker.Handle(c.broker, api.ListTransactions, c.listOpenTransactions)
+	broker.Handle(c.broker, api.AbortTransaction, c.abortTransaction)
+}
+
+func (c *Coordinator) listOpenTransactions(caller *broker.Caller, _ api.None) (api.TransactionList, error) {
+	open, err := c.ListTransactions(caller, func(d *txn.Description) bool { return d.State == txn.Ongoing })
+	if err != nil {
+		return api.TransactionList{}, err
+	}
+	slices.SortStableFunc(open, func(a, b txn.Description) int { return cmp.Compare(a.Started, b.Started) })
+	list := api.TransactionList{Count: len(open), Transactions: []api.Transaction{}}
+	for i, size := 0, 0; i < len(open) && size < maxListedBytes; i++ {
+		t := describeTransaction(caller, &open[i])
+		memory := escapeFactor*(len(t.ID)+len(open[i].Partitions)) + (1+len(t.Partitions))*shownMemory
+		if err := caller.Meter.Take(memory); err != nil {
+			return api.TransactionList{}, err
+		}
+		size += memory
+		list.Transactions = append(list.Transactions, t)
+	}
+	return list, nil
+}
+
+func describeTransaction(caller *broker.Caller, d *txn.Description) api.Transaction {
+	t := api.Transaction{ID: d.ID, AgeMillis: d.Age.Milliseconds(), TimeoutMillis: d.Timeout.Milliseconds(), Partitions: map[string][]int32{}}
+	for _, number := range d.Partitions {
+		if topic, index, visible := caller.PartitionName(number); visible {
+			t.Partitions[topic] = append(t.Partitions[topic], index)
+		}
+	}
+	if d.WithOffsets && caller.May(wire.RightDescribe, wire.OffsetsTopic) {
+		t.Partitions[wire.OffsetsTopic] = []int32{0}
+	}
+	return t
+}
+
+// abortTransaction starts a new producer with the id, like Kafka's forceTerminateTransaction.
+func (c *Coordinator) abortTransaction(caller *broker.Caller, t api.TransactionalID) (none api.None, err error) {
+	if err := caller.CheckTransactionalID(wire.RightWrite, t.ID); err != nil {
+		return none, err
+	}
+	switch d := c.DescribeTransactions(caller, []string{t.ID})[0]; {
+	case errors.Is(d.Err, fault.UnknownTransactionalID):
+		return none, fault.New(fault.UnknownTransactionalID, "transactional id %.250q does not exist", t.ID)
+	case d.Err != nil:
+		return none, d.Err
+	case d.State != txn.Ongoing:
+		return none, fault.New(fault.UnknownTransactionalID, "transactional id %.250q has no open transaction", t.ID)
+	}
+	const timeout = time.Millisecond // the new producer begins no transaction, and each server allows this timeout
+	_, err = c.InitTransactions(caller, txn.Request{ID: t.ID, Producer: txn.NoProducer}, timeout)
+	return none, err
+}
