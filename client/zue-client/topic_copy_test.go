@@ -1,6 +1,8 @@
 package main
 
 import (
+	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -8,10 +10,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/wire"
 	zueserver "github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/tests/harness/tiered"
+	"github.com/zue-log/zue/tests/wiretest"
 )
 
 func TestCopyTopic(t *testing.T) {
@@ -156,4 +160,25 @@ func TestCopyTieredTopicToServerWithoutBucket(t *testing.T) {
 
 	got = runCommand(t.Context(), nil, "topic", "copy", "default", "--as", "copy", "--from", source, "--nodes", source)
 	require.Equal(t, ok("created topic copy with 1 record\n"), got)
+}
+
+// The first request is lost in one run, and its response in the other. No other client can slip a record into the copy meanwhile.
+func TestCopySurvivesLostConnection(t *testing.T) {
+	t.Parallel()
+	source, _ := startServer(t, "a", "b")
+	for _, action := range []*wiretest.Action{{Hang: true}, {ApplyAndHang: true}} {
+		var lost atomic.Bool
+		m, foreign := wiretest.StartMember(t), make(chan result, 1)
+		target := wiretest.Start(t, wiretest.Options{Member: m, Script: func(_ int, f wire.Frame) *wiretest.Action {
+			if f.Type != wire.TypeImportRequest || lost.Swap(true) {
+				return nil
+			}
+			foreign <- runCommand(t.Context(), strings.NewReader("foreign"), "produce", "copy", "--nodes", m.Addr().String())
+			return action
+		}})
+		run := runOn(t, target.Port())
+		require.Equal(t, ok("created topic copy with 2 records\n"), run("", "topic copy default --as copy --from 127.0.0.1:"+source))
+		require.Contains(t, (<-foreign).stderr, "being imported")
+		require.Equal(t, ok("a\nb\n"), run("", "consume copy"))
+	}
 }
