@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -311,7 +312,7 @@ func (c *Client) worthRetrying(err error) bool {
 
 // Status is the status of a server and its log.
 type Status struct {
-	wire.Status
+	api.Status
 
 	// Received is the time at which the status arrived. Address is the server's address. JSON is its complete response, which
 	// may have more fields than Status.
@@ -329,16 +330,16 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 }
 
 func statusRequest() *request {
-	return newRequest(subject{op: OpStatus}, wire.StatusRequest{}, wire.TypeStatusResponse)
+	return newRequest(subject{op: OpStatus}, wire.CallRequest{Operation: api.GetStatus.Name, Argument: []byte("{}")}, wire.TypeCallResponse)
 }
 
 func parseStatus(payload []byte) (Status, error) {
-	m, err := wire.Parse[wire.StatusResponse](payload)
+	m, err := wire.Parse[wire.CallResponse](payload)
 	if err != nil {
 		return Status{}, err
 	}
-	st := Status{JSON: bytes.Clone(m.JSON)}
-	if err := json.Unmarshal(m.JSON, &st); err != nil {
+	st := Status{JSON: bytes.Clone(m.Result)}
+	if err := json.Unmarshal(m.Result, &st); err != nil {
 		return Status{}, fmt.Errorf("status: %w", err)
 	}
 	return st, nil

@@ -1,19 +1,14 @@
 package client
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/zue-log/zue/net/api"
-	"github.com/zue-log/zue/net/wire"
 )
 
-// Place describes an entry. Two nodes that return the same Place for a global offset have the same log up to Next. If
-// the places differ, so do the places of all later offsets.
-type Place struct {
-	Index, Term uint64 // of the entry
-	First, Next uint64 // the entry's first global offset, and the first one after it
-	Chain       uint64 // a hash of all entries up to this one
-}
+// Place describes an entry: see [Client.Chain].
+type Place = api.Chain
 
 // Chain returns the place of the entry that contains a global offset (see [Log]), in the log of the server to which the
 // client is connected. Two nodes with equal places were sent the same entries; their disks may still have damaged them,
@@ -22,9 +17,7 @@ type Place struct {
 // All errors are [*OpError]s. If the log does not have the offset, the cause is a *wire.Error of code
 // [wire.CodeInvalidOffset].
 func (c *Client) Chain(ctx context.Context, offset uint64) (Place, error) {
-	r := newRequest(subject{op: OpChain, offset: offset}, wire.ChainRequest{Offset: offset}, wire.TypeChainResponse)
-	m, err := do(ctx, c.main, r, wire.Parse[wire.ChainResponse])
-	return Place(m), err
+	return callAs(ctx, c, subject{op: OpChain, offset: offset}, api.GetChain, api.GlobalOffset{Offset: offset})
 }
 
 // Transfer asks the leader to transfer leadership to a node, by its number. 0 selects the node with the
@@ -34,9 +27,8 @@ func (c *Client) Chain(ctx context.Context, offset uint64) (Place, error) {
 // The client retries Transfer like [Partition.Append]. All errors are [*OpError]s. If the node cannot lead, the cause
 // is a *wire.Error of code [wire.CodeChangeRefused].
 func (c *Client) Transfer(ctx context.Context, node uint16) (uint16, error) {
-	r := newRequest(subject{op: OpTransfer}, wire.TransferRequest{Node: node}, wire.TypeTransferResponse)
-	m, err := doChange(ctx, c.lead, r, wire.Parse[wire.TransferResponse])
-	return m.Node, err
+	next, err := callAs(ctx, c, subject{op: OpTransfer}, api.Transfer, api.NodeID{Node: node})
+	return next.Node, err
 }
 
 // Remove asks the leader to remove nodes permanently from the cluster, by their numbers, all in one step. It returns as
@@ -46,21 +38,17 @@ func (c *Client) Transfer(ctx context.Context, node uint16) (uint16, error) {
 // All errors are [*OpError]s. If a node is not in the cluster, or too few nodes would be left, the cause is a
 // *wire.Error of code [wire.CodeChangeRefused].
 func (c *Client) Remove(ctx context.Context, nodes ...uint16) error {
-	r := newRequest(subject{op: OpRemove}, wire.RemoveRequest{Nodes: nodes}, wire.TypeRemoveResponse)
-	_, err := doChange(ctx, c.lead, r, wire.Parse[wire.RemoveResponse])
-	return err
+	return apply(ctx, c, OpRemove, api.RemoveNodes, api.NodeIDs{Nodes: nodes})
 }
 
 // AddNode asks the leader of a cluster, or a single server, to let a new node join, or changes the address of a node.
-// address is the host:port at which clients and other nodes reach it. [Client.Status] shows when the node has joined.
+// n.Leader is by default the address at which the client reaches it. [Client.Status] shows when the node has joined.
 // If the leader fails soon after AddNode has returned, the change can be lost: then call AddNode again.
 //
 // All errors are [*OpError]s. If the node cannot join, the cause is a *wire.Error of code [wire.CodeChangeRefused].
-func (c *Client) AddNode(ctx context.Context, node uint16, address string) error {
-	m := wire.AddNodeRequest{Node: node, Address: address, Leader: c.LeaderAddress()}
-	r := newRequest(subject{op: OpAddNode}, m, wire.TypeAddNodeResponse)
-	_, err := doChange(ctx, c.lead, r, wire.Parse[wire.AddNodeResponse])
-	return err
+func (c *Client) AddNode(ctx context.Context, n api.NewNode) error {
+	n.Leader = cmp.Or(n.Leader, c.LeaderAddress())
+	return apply(ctx, c, OpAddNode, api.AddNode, n)
 }
 
 // RaiseLevel raises the format level of a cluster or a single server, and returns when it has this level. The level never
@@ -69,8 +57,7 @@ func (c *Client) AddNode(ctx context.Context, node uint16, address string) error
 // All errors are [*OpError]s. If a member is down or does not know the level, the cause is a *wire.Error of code
 // [wire.CodeChangeRefused].
 func (c *Client) RaiseLevel(ctx context.Context, level uint8) error {
-	_, err := callAs(ctx, c, subject{op: OpRaiseLevel}, api.RaiseLevel, api.FormatLevel{Level: level})
-	return err
+	return apply(ctx, c, OpRaiseLevel, api.RaiseLevel, api.FormatLevel{Level: level})
 }
 
 // ClaimBucket tells the leader that its bucket belongs to this cluster, although the bucket is empty, or a copy of a data directory has
@@ -79,7 +66,5 @@ func (c *Client) RaiseLevel(ctx context.Context, level uint8) error {
 //
 // All errors are [*OpError]s. If the leader refuses, the cause is a *wire.Error of code [wire.CodeChangeRefused].
 func (c *Client) ClaimBucket(ctx context.Context, acceptLoss bool) error {
-	r := newRequest(subject{op: OpClaimBucket}, wire.ClaimBucketRequest{AcceptLoss: acceptLoss}, wire.TypeClaimBucketResponse)
-	_, err := doChange(ctx, c.lead, r, wire.Parse[wire.ClaimBucketResponse])
-	return err
+	return apply(ctx, c, OpClaimBucket, api.ClaimBucket, api.BucketClaim{AcceptLoss: acceptLoss})
 }

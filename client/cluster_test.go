@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/tests/harness"
@@ -328,7 +329,7 @@ func TestClusterRequests(t *testing.T) {
 	require.ErrorContains(t, err, "transfer leadership via "+cluster.Addresses()[0]+": change_refused: node 9")
 	require.NotErrorIs(t, err, ErrNotApplied, "only appends have an outcome")
 	require.NoError(t, c.Remove(ctx, 3))
-	require.NoError(t, c.AddNode(ctx, 4, "127.0.0.1:1"))
+	require.NoError(t, c.AddNode(ctx, api.NewNode{Node: 4, Address: "127.0.0.1:1"}))
 
 	at, err := c.Chain(ctx, 5)
 	require.NoError(t, err)

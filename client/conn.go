@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -48,7 +49,7 @@ type conn struct {
 	reread   bool      // rereadOnce was called after the connection was lost
 
 	// cluster is the server's view of its cluster shortly after connecting; nil if it is not known.
-	cluster atomic.Pointer[wire.ClusterStatus]
+	cluster atomic.Pointer[api.ClusterStatus]
 }
 
 // errRetired is the cause if a request was submitted to a connection that the client has replaced.

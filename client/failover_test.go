@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/tests/harness"
@@ -28,7 +29,7 @@ func dialMute(t *testing.T) (*mute, *Client) {
 	t.Helper()
 	m := &mute{Cluster: wiretest.StartCluster(t, 3)}
 	m.Hook(func(node int, f wire.Frame) *wiretest.Action {
-		if f.Type == wire.TypeStatusRequest {
+		if wiretest.Calls(f, api.GetStatus) {
 			m.asked[node].Add(1)
 		}
 		if node == 1 && m.silent.Load() {
@@ -61,12 +62,12 @@ func TestOneAddress(t *testing.T) {
 // A client learns the addresses of nodes that are added while it is connected, and forgets the addresses of removed ones.
 func TestClientFollowsTheNodes(t *testing.T) {
 	inBubble(t, func(t *testing.T, m *server.Member) {
-		var nodes atomic.Pointer[[]wire.NodeStatus]
+		var nodes atomic.Pointer[[]api.NodeStatus]
 		s := wiretest.StartPiped(t, m, wiretest.Options{Status: func(wire.Frame) *wiretest.Action {
-			st := wire.Status{Role: "standalone", Cluster: &wire.ClusterStatus{Node: 1, Nodes: *nodes.Load()}}
-			return &wiretest.Action{Reply: st.Response().AppendTo(nil)}
+			st := api.Status{Role: "standalone", Cluster: &api.ClusterStatus{Node: 1, Nodes: *nodes.Load()}}
+			return wiretest.Result(st)
 		}})
-		nodes.Store(&[]wire.NodeStatus{{Node: 1}}) // a single server does not know its address
+		nodes.Store(&[]api.NodeStatus{{Node: 1}}) // a single server does not know its address
 		c, err := Dial(t.Context(), []string{"first"}, Options{Dial: func(context.Context, string) (net.Conn, error) {
 			client, server := net.Pipe()
 			s.Serve(server)
@@ -75,9 +76,9 @@ func TestClientFollowsTheNodes(t *testing.T) {
 		require.NoError(t, err)
 		defer c.Close()
 		for _, others := range [][]string{nil, {"second", "third"}, {"third"}} {
-			all := []wire.NodeStatus{{Node: 1, Address: "its own"}}
+			all := []api.NodeStatus{{Node: 1, Address: "its own"}}
 			for i, address := range others {
-				all = append(all, wire.NodeStatus{Node: uint16(2 + i), Address: address})
+				all = append(all, api.NodeStatus{Node: uint16(2 + i), Address: address})
 			}
 			nodes.Store(&all)
 			<-time.After(2 * learnInterval)
@@ -145,10 +146,10 @@ func TestIdempotentProducerWithASilentLeader(t *testing.T) {
 // A slow leader keeps its clients, even if another node has not heard of it yet.
 func TestSlowLeaderKeepsItsClients(t *testing.T) {
 	t.Parallel()
-	for name, change := range map[string]func(node int, s *wire.Status){
+	for name, change := range map[string]func(node int, s *api.Status){
 		"all nodes name it":  nil,
-		"nodes know of none": func(_ int, s *wire.Status) { s.Cluster.Leader, s.Cluster.LeaderAddress = 0, "" },
-		"nodes name the leader before": func(_ int, s *wire.Status) {
+		"nodes know of none": func(_ int, s *api.Status) { s.Cluster.Leader, s.Cluster.LeaderAddress = 0, "" },
+		"nodes name the leader before": func(_ int, s *api.Status) {
 			s.Cluster.Leader, s.Cluster.Term = 2, s.Cluster.Term-1
 		},
 	} {

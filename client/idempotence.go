@@ -16,7 +16,6 @@ import (
 type identity struct {
 	known bool
 	id    int64
-	epoch int16
 	next  int32 // sequence number
 }
 
@@ -40,7 +39,7 @@ func (c *Client) newIdentity(ctx context.Context) (identity, error) {
 	if refusedWith(err, wire.CodeQuorumFailed, wire.CodeReplicationTimeout) {
 		err = newOpError(r.subject, c.LeaderAddress(), nil, unconfirmedID{cause(err)})
 	}
-	return identity{known: err == nil, id: m.ID, epoch: int16(m.Epoch)}, err
+	return identity{known: err == nil, id: m.ID}, err
 }
 
 // unconfirmedID replaces the text of a failed request for a producer id. The server describes it like an append whose records may be in
@@ -59,7 +58,7 @@ func (i *identity) sign(body []byte) error {
 	if err != nil {
 		return err
 	}
-	if err := batch.SetProducer(body, i.id, i.epoch, i.next); err != nil {
+	if err := batch.SetProducer(body, i.id, 0, i.next); err != nil {
 		return fmt.Errorf("%w: %w", ErrProtocol, err)
 	}
 	// Sequence numbers have 31 bits, and continue with 0.

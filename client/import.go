@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -15,28 +16,24 @@ import (
 // BeginImport creates a topic that accepts only [Client.Import] until [Client.FinishImports]. source names its original, with 1 to 100
 // printable ASCII characters and no space; [Topic.ImportSource] returns it. [Client.CreateTopics] lists the errors.
 func (c *Client) BeginImport(ctx context.Context, name, source string, partitions int, s Settings) error {
-	if len(source) > wire.MaxSettingText { // the request would truncate it, so different sources could become equal
-		err := fmt.Errorf("source of %d bytes: must have at most %d", len(source), wire.MaxSettingText)
-		return newOpError(subject{op: OpCreateTopics}, c.LeaderAddress(), ErrNotApplied, err)
-	}
-	change := wire.TopicChange{Op: wire.CreateTopic, Partitions: clampUint32(partitions), Settings: s.changes(), Import: true, Source: source}
+	change := api.TopicChange{Op: api.CreateTopic, Partitions: clampUint32(partitions), Settings: s.changes(), Import: true, Source: source}
 	return c.changeTopics(ctx, OpCreateTopics, change, []string{name})
 }
 
-// FinishImports turns imported topics into ordinary ones, up to [wire.MaxTopics] at the same instant. It can be repeated.
+// FinishImports turns imported topics into ordinary ones, up to [api.MaxTopics] at the same instant. It can be repeated.
 // topics has the number of each topic's first partition, by name: a topic that was created again has another one, and is refused with
 // [ErrUnknownTopic]. [Client.CreateTopics] lists the errors.
 func (c *Client) FinishImports(ctx context.Context, topics map[string]uint32) error {
-	var changes []wire.TopicChange
+	var changes []api.TopicChange
 	for _, name := range slices.Sorted(maps.Keys(topics)) {
-		changes = append(changes, wire.TopicChange{Op: wire.AlterTopic, Name: name, Import: true, First: topics[name]})
+		changes = append(changes, api.TopicChange{Op: api.AlterTopic, Name: name, Import: true, First: topics[name]})
 	}
 	return c.sendChanges(ctx, OpAlterTopics, changes)
 }
 
 // AbortImports is like [Client.DeleteTopics], but refuses topics that are not being imported.
 func (c *Client) AbortImports(ctx context.Context, names ...string) error {
-	return c.changeTopics(ctx, OpDeleteTopics, wire.TopicChange{Op: wire.DeleteTopic, Import: true}, names)
+	return c.changeTopics(ctx, OpDeleteTopics, api.TopicChange{Op: api.DeleteTopic, Import: true}, names)
 }
 
 // ImportSource returns the source from which the topic is or was imported, or "". importing reports that the import is not finished.

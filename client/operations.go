@@ -40,3 +40,9 @@ func newCall[A, R any](l *link, s subject, op api.Op[A, R], argument A) (*reques
 	}
 	return newRequest(s, m, wire.TypeCallResponse), nil
 }
+
+// apply is like [Call], for a change without a result. Its errors have this name.
+func apply[A any](ctx context.Context, c *Client, name Op, op api.Op[A, api.None], argument A) error {
+	_, err := callAs(ctx, c, subject{op: name}, op, argument)
+	return err
+}

@@ -41,7 +41,7 @@ type Options struct {
 	TLS *tls.Config
 
 	// User and Password log in on each connection, with SCRAM, which does not send the password. An empty User means no
-	// login. To log in with a key, set Password to the key and User to [wire.KeyUser] of it. The client does not retry a
+	// login. To log in with a key, set Password to the key and User to [api.KeyUser] of it. The client does not retry a
 	// refused login: the cause is a *wire.Error of code [wire.CodeUnauthenticated].
 	User, Password string
 

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -169,9 +170,9 @@ func (p *Partition) offsetForTime(ctx context.Context, l *link, t time.Time) (ui
 // [*OpError]s; with [ErrMaybeApplied], the records may be removed nevertheless.
 func (p *Partition) Trim(ctx context.Context, before uint64) (first uint64, err error) {
 	s := subject{op: OpTrim, partition: p, offset: before}
-	r := newRequest(s, wire.TrimRequest{Partition: p.number, Before: before}, wire.TypeTrimResponse)
-	m, err := doChange(ctx, p.client.lead, r, wire.Parse[wire.TrimResponse])
-	return m.First, err
+	trim := api.Trim{TopicName: api.TopicName{Topic: p.topic}, Partition: int32(p.index), Before: before, Number: &p.number}
+	trimmed, err := callAs(ctx, p.client, s, api.TrimPartition, trim)
+	return trimmed.Start, err
 }
 
 // Barrier returns the current end offset of the partition: it is above every record that was acknowledged to any client

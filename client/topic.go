@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/internal/partitioner"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -44,7 +45,7 @@ func (c *Client) Topic(ctx context.Context, name string) (*Topic, error) {
 	return c.newTopic(found), nil
 }
 
-func (c *Client) newTopic(found wire.Topic) *Topic {
+func (c *Client) newTopic(found api.Topic) *Topic {
 	t := &Topic{client: c, name: found.Name}
 	t.turn.Store(rand.Uint32())
 	t.learn(found)
@@ -52,7 +53,7 @@ func (c *Client) newTopic(found wire.Topic) *Topic {
 }
 
 // learn sets the partitions. It keeps the known ones.
-func (t *Topic) learn(found wire.Topic) {
+func (t *Topic) learn(found api.Topic) {
 	t.learning.Lock()
 	defer t.learning.Unlock()
 	var partitions []*Partition
@@ -88,7 +89,7 @@ func (t *Topic) refresh() {
 }
 
 // find looks the topic up again. A different topic of the same name does not count.
-func (t *Topic) find(ctx context.Context, usage bool) (wire.Topic, error) {
+func (t *Topic) find(ctx context.Context, usage bool) (api.Topic, error) {
 	found, err := t.client.findTopic(ctx, t.name, usage)
 	if err == nil && found.Partitions[0].Number != (*t.partitions.Load())[0].number {
 		err = newOpError(subject{op: OpTopics}, t.client.Address(), nil, unknownTopic(t.name))
@@ -164,7 +165,7 @@ func (t *Topic) Usage(ctx context.Context) ([]Usage, error) {
 
 // Settings returns the topic's own settings, and the defaults for the other ones that have an effect. All errors are
 // [*OpError]s.
-func (t *Topic) Settings(ctx context.Context) ([]wire.Setting, error) {
+func (t *Topic) Settings(ctx context.Context) ([]api.Setting, error) {
 	found, err := t.find(ctx, true)
 	return found.Settings, err
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -101,7 +102,7 @@ func TestTrimOnARealServer(t *testing.T) {
 	s.start()
 	settings, err := topic.Settings(ctx)
 	require.NoError(t, err)
-	require.Contains(t, settings, wire.Setting{Name: "cleanup.policy", Value: "compact", Own: true})
+	require.Contains(t, settings, api.Setting{Name: "cleanup.policy", Value: "compact", Own: true})
 	usage, err := topic.Usage(ctx)
 	require.NoError(t, err)
 	require.Equal(t, []uint64{60, 100}, []uint64{usage[0].First, usage[0].End})

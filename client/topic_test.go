@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
@@ -124,16 +125,16 @@ func TestDefaultTopic(t *testing.T) {
 // A topic never forgets partitions, even if an older response is processed last.
 func TestTopicLearnsConcurrently(t *testing.T) {
 	t.Parallel()
-	found := wire.Topic{Name: "t", Partitions: make([]wire.TopicPartition, 1000)}
+	found := api.Topic{Name: "t", Partitions: make([]api.TopicPartition, 1000)}
 	for i := range found.Partitions {
 		found.Partitions[i].Number = uint32(i + 1)
 	}
 	older := found
 	older.Partitions = found.Partitions[:999]
 	for range 300 {
-		topic := new(Client).newTopic(wire.Topic{Name: "t", Partitions: found.Partitions[:1]})
+		topic := new(Client).newTopic(api.Topic{Name: "t", Partitions: found.Partitions[:1]})
 		var done sync.WaitGroup
-		for _, response := range []wire.Topic{found, older, older} {
+		for _, response := range []api.Topic{found, older, older} {
 			done.Go(func() { topic.learn(response) })
 		}
 		done.Wait()
@@ -147,7 +148,7 @@ func TestChangeOfTopicsIsRepeated(t *testing.T) {
 	t.Parallel()
 	var action *wiretest.Action
 	s := wiretest.Start(t, wiretest.Options{Script: func(_ int, f wire.Frame) (a *wiretest.Action) {
-		if f.Type == wire.TypeTopicChangeRequest {
+		if wiretest.Calls(f, api.ChangeTopics) {
 			a, action = action, nil
 		}
 		return a
@@ -177,7 +178,7 @@ func TestBeginImportIsRepeated(t *testing.T) {
 	t.Parallel()
 	var lose atomic.Bool
 	s := wiretest.Start(t, wiretest.Options{Script: func(_ int, f wire.Frame) *wiretest.Action {
-		if f.Type == wire.TypeTopicChangeRequest && lose.Swap(false) {
+		if wiretest.Calls(f, api.ChangeTopics) && lose.Swap(false) {
 			return &wiretest.Action{ApplyAndHang: true}
 		}
 		return nil
@@ -197,9 +198,9 @@ func TestBeginImportIsRepeated(t *testing.T) {
 func TestBeginImportRefusesLongSource(t *testing.T) {
 	t.Parallel()
 	c := dialClient(t, Options{}, wiretest.Start(t, wiretest.Options{}).Address())
-	err := c.BeginImport(within(t, time.Minute), "orders", strings.Repeat("s", wire.MaxSettingText+1), 1, nil)
+	err := c.BeginImport(within(t, time.Minute), "orders", strings.Repeat("s", 101), 1, nil)
 	require.NotErrorIs(t, err, ErrMaybeApplied)
-	require.ErrorContains(t, err, "source of 101 bytes: must have at most 100")
+	require.ErrorContains(t, err, "source: expected length <= 100")
 }
 
 func TestErrorsOfTopics(t *testing.T) {
@@ -263,8 +264,8 @@ func TestTopicAtALaggingFollower(t *testing.T) {
 		switch {
 		case f.Type == wire.TypeBarrierRequest:
 			lags.Store(false)
-		case f.Type == wire.TypeTopicsRequest && lags.Load():
-			return &wiretest.Action{Reply: wire.TopicsResponse{Topics: []wire.Topic{{Name: "new"}}}.AppendTo(nil)}
+		case wiretest.Calls(f, api.LookUpTopics) && lags.Load():
+			return wiretest.Result(api.FoundTopics{Topics: []api.Topic{{Name: "new"}}})
 		case f.Type == wire.TypeFetchRequest && lags.Load():
 			m, err := wire.Parse[wire.FetchRequest](f.Payload)
 			require.NoError(t, err)
@@ -292,13 +293,13 @@ func TestManyTopics(t *testing.T) {
 	t.Parallel()
 	var requests atomic.Int32
 	s := wiretest.Start(t, wiretest.Options{Script: func(_ int, f wire.Frame) *wiretest.Action {
-		if f.Type == wire.TypeTopicChangeRequest {
+		if wiretest.Calls(f, api.ChangeTopics) {
 			requests.Add(1)
 		}
 		return nil
 	}})
 	c := dialClient(t, Options{}, s.Address())
-	names := make([]string, 2*wire.MaxTopics+1)
+	names := make([]string, 2*api.MaxTopics+1)
 	for i := range names {
 		names[i] = fmt.Sprintf("t%05d", i)
 	}
@@ -539,7 +540,7 @@ func TestSettingsAndTrim(t *testing.T) {
 	t.Parallel()
 	var action *wiretest.Action
 	s := wiretest.Start(t, wiretest.Options{Script: func(_ int, f wire.Frame) (a *wiretest.Action) {
-		if f.Type == wire.TypeTopicChangeRequest || f.Type == wire.TypeTrimRequest {
+		if wiretest.Calls(f, api.ChangeTopics) || wiretest.Calls(f, api.TrimPartition) {
 			a, action = action, nil
 		}
 		return a
@@ -556,7 +557,7 @@ func TestSettingsAndTrim(t *testing.T) {
 	require.NoError(t, err)
 	settings, err := topic.Settings(ctx)
 	require.NoError(t, err)
-	require.Subset(t, settings, []wire.Setting{{Name: "retention.ms", Value: "-1"}, {Name: "cleanup.policy", Value: "compact", Own: true}})
+	require.Subset(t, settings, []api.Setting{{Name: "retention.ms", Value: "-1"}, {Name: "cleanup.policy", Value: "compact", Own: true}})
 	err = c.AlterTopics(ctx, Settings{"x": "1"}, "a", "lost")
 	require.ErrorContains(t, err, `change topic "a": unknown setting "x"`)
 	require.ErrorIs(t, c.AlterTopics(ctx, week, "a", "lost"), ErrUnknownTopic)
@@ -567,8 +568,8 @@ func TestSettingsAndTrim(t *testing.T) {
 		names[i] = fmt.Sprintf("%0240d", i)
 	}
 	many := Settings{}
-	for i := range wire.MaxSettings {
-		many[fmt.Sprintf("%0100d", i)] = strings.Repeat("v", wire.MaxSettingText)
+	for i := range 64 {
+		many[fmt.Sprintf("%0100d", i)] = strings.Repeat("v", 100)
 	}
 	requireCode(t, wire.CodeInvalidTopic, c.AlterTopics(ctx, many, names...))
 

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -29,17 +30,17 @@ func (c *Client) Topics(ctx context.Context) iter.Seq2[*Topic, error] {
 
 // DescribeTopics is like [Client.Topics], but returns the usage of the partitions and the settings of each topic. A topic has no
 // settings if the user may not see them.
-func (c *Client) DescribeTopics(ctx context.Context) iter.Seq2[wire.Topic, error] {
+func (c *Client) DescribeTopics(ctx context.Context) iter.Seq2[api.Topic, error] {
 	return c.listTopics(ctx, true)
 }
 
-func (c *Client) listTopics(ctx context.Context, usage bool) iter.Seq2[wire.Topic, error] {
-	return func(yield func(wire.Topic, error) bool) {
+func (c *Client) listTopics(ctx context.Context, usage bool) iter.Seq2[api.Topic, error] {
+	return func(yield func(api.Topic, error) bool) {
 		after := ""
 		for {
-			found, err := do(ctx, c.main, topicsRequest(wire.TopicsRequest{After: after, Usage: usage}), wire.Parse[wire.TopicsResponse])
+			found, err := callAs(ctx, c, subject{op: OpTopics}, api.LookUpTopics, api.TopicLookup{After: after, Usage: usage})
 			if err != nil {
-				yield(wire.Topic{}, err)
+				yield(api.Topic{}, err)
 				return
 			}
 			for _, t := range found.Topics {
@@ -55,14 +56,18 @@ func (c *Client) listTopics(ctx context.Context, usage bool) iter.Seq2[wire.Topi
 }
 
 // findTopic looks up a topic.
-func (c *Client) findTopic(ctx context.Context, name string, usage bool) (wire.Topic, error) {
-	return ask(ctx, c.main, topicsRequest(wire.TopicsRequest{Names: []string{name}, Usage: usage}), func(payload []byte) (wire.Topic, error) {
-		m, err := wire.Parse[wire.TopicsResponse](payload)
+func (c *Client) findTopic(ctx context.Context, name string, usage bool) (api.Topic, error) {
+	r, err := newCall(c.main, subject{op: OpTopics}, api.LookUpTopics, api.TopicLookup{Names: []string{name}, Usage: usage})
+	if err != nil {
+		return api.Topic{}, err
+	}
+	return ask(ctx, c.main, r, func(payload []byte) (api.Topic, error) {
+		m, err := api.LookUpTopics.Result(payload)
 		switch {
 		case err != nil:
-			return wire.Topic{}, err
+			return api.Topic{}, err
 		case len(m.Topics) != 1 || len(m.Topics[0].Partitions) == 0:
-			return wire.Topic{}, unknownTopic(name)
+			return api.Topic{}, unknownTopic(name)
 		}
 		return m.Topics[0], nil
 	})
@@ -73,12 +78,8 @@ func unknownTopic(name string) error {
 }
 
 // Settings are settings of a topic, by Kafka's names, such as "retention.ms". The empty value "" is the server's
-// default. PROTOCOL.md lists all settings.
+// default. docs/reference/settings-topics.md lists all settings.
 type Settings map[string]string
-
-func topicsRequest(m wire.TopicsRequest) *request {
-	return newRequest(subject{op: OpTopics}, m, wire.TypeTopicsResponse)
-}
 
 // CreateTopics creates topics with this number of partitions, from 1 to 10,000. A name has 1 to 249 of the characters
 // a-z, A-Z, 0-9, ".", "_" and "-". There can be any number of names: the client sends up to 10,000 in a request.
@@ -94,19 +95,19 @@ func (c *Client) CreateTopics(ctx context.Context, partitions int, names ...stri
 
 // CreateTopicsWith is like [Client.CreateTopics], for topics with settings.
 func (c *Client) CreateTopicsWith(ctx context.Context, partitions int, s Settings, names ...string) error {
-	return c.changeTopics(ctx, OpCreateTopics, wire.TopicChange{Op: wire.CreateTopic, Partitions: clampUint32(partitions), Settings: s.changes()}, names)
+	return c.changeTopics(ctx, OpCreateTopics, api.TopicChange{Op: api.CreateTopic, Partitions: clampUint32(partitions), Settings: s.changes()}, names)
 }
 
 // AlterTopics changes settings of topics. Other settings keep their values. [Client.CreateTopics] lists
 // the errors.
 func (c *Client) AlterTopics(ctx context.Context, s Settings, names ...string) error {
-	return c.changeTopics(ctx, OpAlterTopics, wire.TopicChange{Op: wire.AlterTopic, Settings: s.changes()}, names)
+	return c.changeTopics(ctx, OpAlterTopics, api.TopicChange{Op: api.AlterTopic, Settings: s.changes()}, names)
 }
 
 // changes returns the settings in the order of their names.
-func (s Settings) changes() (changes []wire.SettingChange) {
+func (s Settings) changes() (changes []api.SettingChange) {
 	for _, name := range slices.Sorted(maps.Keys(s)) {
-		changes = append(changes, wire.SettingChange{Name: name, Value: s[name]})
+		changes = append(changes, api.SettingChange{Name: name, Value: s[name]})
 	}
 	return changes
 }
@@ -114,19 +115,19 @@ func (s Settings) changes() (changes []wire.SettingChange) {
 // DeleteTopics deletes topics with all their records. The topic "default" cannot be deleted. Errors are like those of
 // [Client.CreateTopics].
 func (c *Client) DeleteTopics(ctx context.Context, names ...string) error {
-	return c.changeTopics(ctx, OpDeleteTopics, wire.TopicChange{Op: wire.DeleteTopic}, names)
+	return c.changeTopics(ctx, OpDeleteTopics, api.TopicChange{Op: api.DeleteTopic}, names)
 }
 
 // SetPartitions sets the number of partitions of a topic, which can only grow. Most keys move to other partitions: see
 // [Topic.PartitionFor]. So the records of a key are no longer in one partition, and have no order. Errors are like
 // those of [Client.CreateTopics].
 func (c *Client) SetPartitions(ctx context.Context, name string, partitions int) error {
-	return c.changeTopics(ctx, OpSetPartitions, wire.TopicChange{Op: wire.GrowTopic, Partitions: clampUint32(partitions)}, []string{name})
+	return c.changeTopics(ctx, OpSetPartitions, api.TopicChange{Op: api.GrowTopic, Partitions: clampUint32(partitions)}, []string{name})
 }
 
 // changeTopics makes the same change to all named topics.
-func (c *Client) changeTopics(ctx context.Context, op Op, change wire.TopicChange, names []string) error {
-	changes := make([]wire.TopicChange, len(names))
+func (c *Client) changeTopics(ctx context.Context, op Op, change api.TopicChange, names []string) error {
+	changes := make([]api.TopicChange, len(names))
 	for i, name := range names {
 		changes[i] = change
 		changes[i].Name = name
@@ -135,25 +136,15 @@ func (c *Client) changeTopics(ctx context.Context, op Op, change wire.TopicChang
 }
 
 // sendChanges sends changes with the same settings, in as few requests as possible.
-func (c *Client) sendChanges(ctx context.Context, op Op, changes []wire.TopicChange) error {
+func (c *Client) sendChanges(ctx context.Context, op Op, changes []api.TopicChange) error {
 	var refused TopicErrors
 	begun := false // an earlier request has succeeded
-	inRequest := wire.MaxTopics
-	if len(changes) > 0 && len(changes[0].Settings) > 0 {
-		inRequest /= 20 // so that the request fits in a frame
+	inRequest := api.MaxTopics
+	if len(changes) > 0 {
+		inRequest = max(inRequest/(1+len(changes[0].Settings)), 1) // so that the request fits in a frame, and in the server's memory
 	}
 	for part := range slices.Chunk(changes, inRequest) {
-		r := newRequest(subject{op: op}, wire.TopicChangeRequest{Changes: part}, wire.TypeTopicChangeResponse)
-		errs, err := doChange(ctx, c.lead, r, func(payload []byte) ([]*wire.Error, error) {
-			m, err := wire.Parse[wire.TopicChangeResponse](payload)
-			if err == nil && len(m.Errors) != len(part) {
-				err = fmt.Errorf("response is for %d changes, but the request has %d", len(m.Errors), len(part))
-			}
-			return m.Errors, err
-		})
-		if err == nil && r.repeated {
-			err = uncertain(c.acceptRepeated(ctx, part, errs))
-		}
+		errs, err := c.sendPart(ctx, op, part)
 		if err != nil && begun {
 			return uncertain(err)
 		}
@@ -173,26 +164,53 @@ func (c *Client) sendChanges(ctx context.Context, op Op, changes []wire.TopicCha
 	return nil
 }
 
+// sendPart sends one request, and returns nil or the refusal for each change.
+func (c *Client) sendPart(ctx context.Context, op Op, changes []api.TopicChange) ([]*wire.Error, error) {
+	r, err := newCall(c.lead, subject{op: op}, api.ChangeTopics, api.TopicChanges{Changes: changes})
+	if err != nil {
+		return nil, err
+	}
+	errs, err := doChange(ctx, c.lead, r, func(payload []byte) ([]*wire.Error, error) {
+		result, err := api.ChangeTopics.Result(payload)
+		errs := make([]*wire.Error, len(changes))
+		for _, e := range result.Refused {
+			if e.Index < 0 || e.Index >= len(errs) {
+				return nil, fmt.Errorf("response refuses change %d, but the request has %d", e.Index, len(errs))
+			}
+			errs[e.Index] = &wire.Error{Code: e.Code, Message: e.Message}
+		}
+		return errs, err
+	})
+	if err == nil && r.repeated {
+		err = uncertain(c.acceptRepeated(ctx, changes, errs))
+	}
+	return errs, err
+}
+
 // acceptRepeated removes the errors of changes that an earlier attempt may have made: topics that are gone, or that
 // exist with the wanted number of partitions, settings and import.
-func (c *Client) acceptRepeated(ctx context.Context, changes []wire.TopicChange, errs []*wire.Error) error {
+func (c *Client) acceptRepeated(ctx context.Context, changes []api.TopicChange, errs []*wire.Error) error {
 	var exist []int // indexes in changes
 	for i, e := range errs {
 		switch {
 		case e == nil:
-		case changes[i].Op == wire.DeleteTopic && e.Code == wire.CodeUnknownTopic:
+		case changes[i].Op == api.DeleteTopic && e.Code == wire.CodeUnknownTopic:
 			errs[i] = nil
-		case changes[i].Op == wire.CreateTopic && e.Code == wire.CodeTopicExists:
+		case changes[i].Op == api.CreateTopic && e.Code == wire.CodeTopicExists:
 			exist = append(exist, i)
 		}
 	}
 	for len(exist) > 0 {
-		m := wire.TopicsRequest{Usage: true}
+		m := api.TopicLookup{Usage: true}
 		for _, i := range exist {
 			m.Names = append(m.Names, changes[i].Name)
 		}
-		topics, err := do(ctx, c.lead, topicsRequest(m), func(payload []byte) ([]wire.Topic, error) {
-			found, err := wire.Parse[wire.TopicsResponse](payload)
+		r, err := newCall(c.lead, subject{op: OpTopics}, api.LookUpTopics, m)
+		if err != nil {
+			return err
+		}
+		topics, err := do(ctx, c.lead, r, func(payload []byte) ([]api.Topic, error) {
+			found, err := api.LookUpTopics.Result(payload)
 			if n := len(found.Topics); err == nil && (n == 0 || n > len(exist)) {
 				err = fmt.Errorf("response has %d topics, but the request has %d", n, len(exist))
 			}
@@ -204,8 +222,8 @@ func (c *Client) acceptRepeated(ctx context.Context, changes []wire.TopicChange,
 		for k, t := range topics {
 			change := &changes[exist[k]]
 			sameImport := t.Source == change.Source && t.Importing == change.Import
-			if sameImport && len(t.Partitions) == int(change.Partitions) && !slices.ContainsFunc(change.Settings, func(s wire.SettingChange) bool {
-				return s.Value != "" && !slices.Contains(t.Settings, wire.Setting{Name: s.Name, Value: strings.ReplaceAll(s.Value, " ", ""), Own: true})
+			if sameImport && len(t.Partitions) == int(change.Partitions) && !slices.ContainsFunc(change.Settings, func(s api.SettingChange) bool {
+				return s.Value != "" && !slices.Contains(t.Settings, api.Setting{Name: s.Name, Value: strings.ReplaceAll(s.Value, " ", ""), Own: true})
 			}) {
 				errs[exist[k]] = nil
 			}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/server/internal/conn"
@@ -98,10 +99,10 @@ func TestNodeStopAnswersWaitingConnections(t *testing.T) {
 	m, err := StartMember(MemberOptions{Dir: filepath.Join(t.TempDir(), "data"), Conf: parsed, Self: 1, Listener: l})
 	require.NoError(t, err)
 	p := newPeer(t, l.Addr().String())
-	p.send(wire.StatusRequest{})
+	p.send(callOf(api.GetStatus, api.None{}))
 	stopped := make(chan error, 1)
 	go func() { stopped <- m.Stop(context.Background()) }()
-	require.Equal(t, wire.TypeStatusResponse, p.frame().Type)
+	require.Equal(t, wire.TypeCallResponse, p.frame().Type)
 	require.NoError(t, <-stopped)
 	_, err = net.Dial("tcp", l.Addr().String())
 	require.Error(t, err, "the port is closed")

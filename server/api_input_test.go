@@ -47,7 +47,7 @@ func TestAPIRefusesAmbiguousInput(t *testing.T) {
 	a := newAPI(t, addr)
 	a.want(http.StatusCreated, "POST /v1/topics", `{"name":"t","partitions":2,"settings":{"cleanup.policy":null}}`)
 	require.Contains(t, a.want(http.StatusOK, "GET /v1/topics/t", ""), `"cleanup.policy","value":"delete"`, "null is not an empty string")
-	check := func(a *api, want int, route, body string) {
+	check := func(a *httpAPI, want int, route, body string) {
 		t.Helper()
 		response, err := a.send(route, body)
 		require.NoError(t, err)

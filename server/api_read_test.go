@@ -22,7 +22,7 @@ import (
 )
 
 // pages reads from a cursor to the end of its direction, in pages of random lengths from random nodes.
-func pages(nodes []*api, rng *rand.Rand, path, cursor string) (values []string) {
+func pages(nodes []*httpAPI, rng *rand.Rand, path, cursor string) (values []string) {
 	for {
 		p := nodes[rng.IntN(len(nodes))].page(fmt.Sprintf("%s&cursor=%s&limit=%d", path, cursor, 1+rng.IntN(40)))
 		values, cursor = append(values, p.values()...), p.Cursor
@@ -47,7 +47,7 @@ func TestAPIReadsInOrder(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, func(o *MemberOptions) { o.Storage.SegmentBytes, o.test.tune = storage.MinSegmentBytes, fullPages })
 	c.whole(0)
-	var nodes []*api
+	var nodes []*httpAPI
 	for _, n := range c.nodes {
 		nodes = append(nodes, newAPI(t, n.addr))
 	}
@@ -283,7 +283,7 @@ func TestAPIStreamReconnects(t *testing.T) {
 		id = s.id
 		require.NoError(t, s.Close())
 	}
-	want := pages([]*api{a}, rng, path, a.page(path).Began)
+	want := pages([]*httpAPI{a}, rng, path, a.page(path).Began)
 	require.Greater(t, len(got), writers*each)
 	require.Equal(t, want[:len(got)], got)
 }

@@ -27,7 +27,7 @@ func TestAPIIsolatedNodeDoesNotGuess(t *testing.T) {
 	}
 	var requests sync.WaitGroup // each one waits for an election
 	defer requests.Wait()
-	unavailable := func(a *api, route, body string) {
+	unavailable := func(a *httpAPI, route, body string) {
 		requests.Go(func() {
 			status, response := a.call(route, body)
 			assert.Equal(t, http.StatusServiceUnavailable, status, "%s: %.200s", route, response)

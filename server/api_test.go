@@ -19,41 +19,41 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// api is a client of the HTTP API of one node.
-type api struct {
+// httpAPI is a client of the HTTP API of one node.
+type httpAPI struct {
 	t      testing.TB
 	addr   string
 	header http.Header
 	client *http.Client
 }
 
-func newAPI(t testing.TB, addr string) *api {
+func newAPI(t testing.TB, addr string) *httpAPI {
 	transport := &http.Transport{MaxIdleConnsPerHost: 100}
 	t.Cleanup(transport.CloseIdleConnections)
-	return &api{t, addr, http.Header{}, &http.Client{Transport: transport}}
+	return &httpAPI{t, addr, http.Header{}, &http.Client{Transport: transport}}
 }
 
 // with returns a client with a further header, and the same connections.
-func (a *api) with(name, value string) *api {
+func (a *httpAPI) with(name, value string) *httpAPI {
 	b := *a
 	b.header = a.header.Clone()
 	b.header.Set(name, value)
 	return &b
 }
 
-func (a *api) as(user string) *api {
+func (a *httpAPI) as(user string) *httpAPI {
 	r := http.Request{Header: http.Header{}}
 	r.SetBasicAuth(user, passwordOf(user))
 	return a.with("Authorization", r.Header.Get("Authorization"))
 }
 
 // send sends a request such as "GET /v1/topics". The caller closes the answer's body.
-func (a *api) send(route, body string) (*http.Response, error) {
+func (a *httpAPI) send(route, body string) (*http.Response, error) {
 	method, path, _ := strings.Cut(route, " ")
 	r, err := http.NewRequestWithContext(a.t.Context(), method, "http://"+a.addr+path, strings.NewReader(body))
 	if err != nil {
@@ -63,7 +63,7 @@ func (a *api) send(route, body string) (*http.Response, error) {
 	return a.client.Do(r)
 }
 
-func (a *api) call(route, body string) (status int, answer string) {
+func (a *httpAPI) call(route, body string) (status int, answer string) {
 	a.t.Helper()
 	r, err := a.send(route, body)
 	require.NoError(a.t, err)
@@ -77,7 +77,7 @@ func (a *api) call(route, body string) (status int, answer string) {
 }
 
 // want returns the answer to a request, which must have this status.
-func (a *api) want(status int, route, body string) string {
+func (a *httpAPI) want(status int, route, body string) string {
 	a.t.Helper()
 	got, answer := a.call(route, body)
 	require.Equal(a.t, status, got, "%s: %.1000s", route, answer)
@@ -101,7 +101,7 @@ type apiPage struct {
 	Scanned, Remaining int
 }
 
-func (a *api) page(path string) apiPage {
+func (a *httpAPI) page(path string) apiPage {
 	a.t.Helper()
 	return decoded[apiPage](a.t, a.want(http.StatusOK, "GET "+path, ""))
 }
@@ -114,7 +114,7 @@ func (p apiPage) values() (values []string) {
 }
 
 // put appends a record to a partition.
-func (a *api) put(topic string, partition int, value string) {
+func (a *httpAPI) put(topic string, partition int, value string) {
 	a.t.Helper()
 	a.want(http.StatusOK, "POST /v1/topics/"+topic+"/records", fmt.Sprintf(`{"records":[{"partition":%d,"key":"k","value":%q}]}`, partition, value))
 }
@@ -126,7 +126,7 @@ type stream struct {
 	id string // of the last event
 }
 
-func (a *api) follow(path string) *stream {
+func (a *httpAPI) follow(path string) *stream {
 	a.t.Helper()
 	r, err := a.with("Accept", "text/event-stream").send("GET "+path, "")
 	require.NoError(a.t, err)
@@ -345,7 +345,7 @@ func TestAPIRights(t *testing.T) {
 	offsets := kadm.Offsets{}
 	offsets.AddOffset("mine", 0, 0, -1)
 	offsets.AddOffset("theirs", 0, 0, -1)
-	require.NoError(t, c.root.Grant(t.Context(), "root", wire.Grant{Right: wire.RightRead, Pattern: "group:secret"}))
+	require.NoError(t, c.root.Grant(t.Context(), "root", api.Grant{Right: api.RightRead, Pattern: "group:secret"}))
 	for _, group := range []string{"g", "secret"} {
 		require.NoError(t, kadm.NewClient(c.kafka("root")).CommitAllOffsets(t.Context(), group, offsets))
 	}
@@ -409,7 +409,7 @@ func TestAPIStreamEndsWithItsLogin(t *testing.T) {
 	byPassword.want(t, `"first"`)
 	bearer.want(http.StatusUnauthorized, "GET /v1/users", "")
 
-	require.NoError(t, c.root.Revoke(ctx, "reader", wire.Grant{Right: wire.RightRead, Pattern: "mi*"}))
+	require.NoError(t, c.root.Revoke(ctx, "reader", api.Grant{Right: api.RightRead, Pattern: "mi*"}))
 	a.as("writer").put("mine", 0, "second")
 	byPassword.want(t, `"status":403`)
 	_, err = byPassword.next()

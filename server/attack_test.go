@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/partition"
@@ -30,10 +31,10 @@ import (
 // A thief repeats a change on several connections, so that one is always waiting behind the administrator's.
 func TestThiefCannotUndoLockout(t *testing.T) {
 	t.Parallel()
-	c, all := startSecure(t, 3, false), wire.Grant{Right: wire.RightAdmin, Pattern: "*"}
-	race := func(n *testNode, repeated, lockout wire.UserChangeRequest) {
-		change := func(conn net.Conn, m wire.UserChangeRequest) error {
-			_, err := wire.Exchange(conn, m.AppendTo(nil), wire.TypeUserChangeResponse)
+	c, all := startSecure(t, 3, false), api.Grant{Right: api.RightAdmin, Pattern: "*"}
+	race := func(n *testNode, victim string, repeated, lockout message) {
+		change := func(conn net.Conn, m message) error {
+			_, err := wire.Exchange(conn, m.AppendTo(nil), wire.TypeCallResponse)
 			return err
 		}
 		login := func(user string) net.Conn {
@@ -48,7 +49,7 @@ func TestThiefCannotUndoLockout(t *testing.T) {
 		defer thieves.Wait()
 		defer done.Store(true)
 		for range 6 {
-			conn := login(repeated.Name)
+			conn := login(victim)
 			require.NoError(t, change(conn, repeated))
 			thieves.Go(func() {
 				for !done.Load() && change(conn, repeated) == nil {
@@ -57,13 +58,13 @@ func TestThiefCannotUndoLockout(t *testing.T) {
 		}
 		require.NoError(t, change(root, lockout))
 	}
-	password := func(p string) wire.UserChangeRequest {
-		return wire.UserChangeRequest{Op: wire.UserPassword, Name: "reader", Credentials: scram.NewCredentials(p)}
+	password := func(p string) message {
+		return callOf(api.SetPassword, api.Password{User: "reader", Credentials: scram.NewCredentials(p)})
 	}
 	for _, n := range []*testNode{c.led, c.followers(c.led)[0]} {
-		race(n, password(passwordOf("reader")), password("not stolen"))
+		race(n, "reader", password(passwordOf("reader")), password("not stolen"))
 		require.NoError(t, wire.Login(dial(t, c.led.addr), "reader", "not stolen"))
-		race(n, wire.UserChangeRequest{Op: wire.UserGrant, Name: "writer", Grant: all}, wire.UserChangeRequest{Op: wire.UserRevoke, Name: "writer", Grant: all})
+		race(n, "writer", callOf(api.GrantRight, api.UserGrant{User: "writer", Grant: all}), callOf(api.RevokeRight, api.UserGrant{User: "writer", Grant: all}))
 		requireCode(t, wire.CodeUnknownUser, c.root.Revoke(t.Context(), "writer", all))
 	}
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 )
 
 // logged returns the lines of all nodes that have a text.
@@ -58,7 +58,7 @@ func TestChangesOfTopicsAndUsersAreLogged(t *testing.T) {
 	require.NoError(t, err)
 	_, err = mine.Partitions()[0].Trim(ctx, 1)
 	require.NoError(t, err)
-	require.NoError(t, c.root.Revoke(ctx, "reader", wire.Grant{Right: wire.RightRead, Pattern: "mi*"}))
+	require.NoError(t, c.root.Revoke(ctx, "reader", api.Grant{Right: api.RightRead, Pattern: "mi*"}))
 
 	admin := kadm.NewClient(c.kafka("root"))
 	_, err = admin.DeleteTopic(ctx, "theirs")
@@ -117,7 +117,7 @@ func TestChangesOfNodesAreLogged(t *testing.T) {
 	_, err := c.root.Transfer(ctx, uint16(next))
 	require.NoError(t, err)
 	c.requireChange(fmt.Sprint(`"leader changed" to=`, next))
-	require.NoError(t, c.root.AddNode(ctx, 4, "127.0.0.1:1"))
+	require.NoError(t, c.root.AddNode(ctx, api.NewNode{Node: 4, Address: "127.0.0.1:1"}))
 	c.requireChange(`"node added or replaced" node=4 address=127.0.0.1:1`)
 	require.NoError(t, c.root.Remove(ctx, 4))
 	c.requireChange(`"nodes removed" nodes=[4]`)

@@ -123,13 +123,13 @@ func TestServerEndsBackups(t *testing.T) {
 			p.send(read)
 			require.Equal(t, wire.TypeSnapshotReadResponse, p.frame().Type)
 		}
-		require.Eventually(t, func() bool { return s.broker.Usage().Backups == 0 }, time.Minute, 10*time.Millisecond)
+		require.Eventually(t, func() bool { return s.broker.Usage(1).Backups == 0 }, time.Minute, 10*time.Millisecond)
 		p.send(read)
 		require.Contains(t, p.refused(wire.CodeOverloaded), "has read nothing for 200ms")
 
 		p.snapshot()
 		tight.Store(true)
-		require.Eventually(t, func() bool { return s.broker.Usage().Backups == 0 }, time.Minute, 10*time.Millisecond)
+		require.Eventually(t, func() bool { return s.broker.Usage(1).Backups == 0 }, time.Minute, 10*time.Millisecond)
 		p.send(read)
 		require.Contains(t, p.refused(wire.CodeOverloaded), "almost full")
 		p.send(wire.SnapshotRequest{})
@@ -150,7 +150,7 @@ func TestBackupsAreBounded(t *testing.T) {
 	p.send(wire.SnapshotRequest{})
 	require.Contains(t, p.refused(wire.CodeOverloaded), "4 backups")
 	require.NoError(t, peers[0].c.Close())
-	require.Eventually(t, func() bool { return s.broker.Usage().Backups < broker.MaxBackups }, time.Minute, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return s.broker.Usage(1).Backups < broker.MaxBackups }, time.Minute, 10*time.Millisecond)
 	p.snapshot()
-	require.EqualValues(t, broker.MaxBackups, s.broker.Usage().Backups)
+	require.EqualValues(t, broker.MaxBackups, s.broker.Usage(1).Backups)
 }

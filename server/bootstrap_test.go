@@ -12,8 +12,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/rebuild"
+	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/cluster"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/bucket"
@@ -26,7 +28,7 @@ func (c *testCluster) grow() {
 	first := c.nodes[0]
 	for _, n := range c.nodes[1:] {
 		system := first.instance().broker.System()
-		_, err := system.AddNode(wire.AddNodeRequest{Node: uint16(n.id), Address: n.addr, Leader: first.addr})
+		_, err := broker.Call(&system, api.AddNode, api.NewNode{Node: uint16(n.id), Address: n.addr, Leader: first.addr, Force: true})
 		require.NoError(c.t, err)
 	}
 	c.whole(first.Status().EndOffset)
@@ -294,7 +296,7 @@ func TestBucketOfEarlierClusterPreventsBootstrap(t *testing.T) {
 	requireRefusal := func() {
 		for _, n := range c.nodes {
 			n.awaitWarning("zue-server restore")
-			require.Equal(t, wire.RoleWaiting, n.Status().Role)
+			require.Equal(t, api.RoleWaiting, n.Status().Role)
 			require.Error(t, n.Ready())
 		}
 		stopNodes(c.nodes...)

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage"
@@ -149,7 +149,7 @@ func (m *Member) noteBucket() {
 }
 
 // describeBucket adds the continuous backup and the tiered records to a status.
-func (in *instance) describeBucket(st *wire.Status) {
+func (in *instance) describeBucket(st *api.Status) {
 	o, topics := in.member.opts.Backup, in.node.Catalog()
 	tiered, _ := topics.AllObjects() // the node may not know them yet
 	if o.Bucket == nil {
@@ -169,14 +169,14 @@ func (in *instance) describeBucket(st *wire.Status) {
 		st.Warnings = append(st.Warnings, fmt.Sprintf("cannot use the bucket %s: %v", o.Bucket, up.FollowerErr))
 	}
 	st.Erasure.BackupHolds = st.Erasure.BackupHolds || up.HoldsRemoved
-	st.Bucket = &wire.BucketStatus{
+	st.Bucket = &api.BucketStatus{
 		Location: o.Bucket.String(), IntervalSeconds: o.Interval.Seconds(), KeepSeconds: o.Keep.Seconds(), SentBytes: up.Sent, Failures: up.Failures,
 		Uploading: up.Leading, LagSeconds: up.Lag.Seconds(), EndOffset: up.Confirmed.Offset, NeedsBase: up.NeedsBase, HoldsCleaning: up.HoldsCleaning,
 		Refused: up.Refused, StoredBytes: up.Stored, Problem: textOf(up.Err), Damage: textOf(up.Damage),
 		ScrubbedBytes: up.Scrubbed, Differs: up.BucketsDiffer(), LogDamaged: storage.DamageIn(up.Err) != nil,
 	}
 	down := in.node.Downloads()
-	st.Bucket.Tier = wire.TierStatus{
+	st.Bucket.Tier = api.TierStatus{
 		ReadBytes: down.Bytes, ReadFailures: down.Failures, ReadProblem: textOf(down.Err), BacklogBytes: up.Tier.Backlog, LagSeconds: up.Tier.Lag.Seconds(),
 		Problem: textOf(up.Tier.Err), Copying: up.Tier.Copying, Missing: up.Tier.Missing, Damage: textOf(up.Tier.Damage),
 		KeptObjects: topics.ObjectCount(), MaxObjects: catalog.MaxObjects,

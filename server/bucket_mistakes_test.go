@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/tests/harness"
@@ -42,7 +42,7 @@ func (n *testNode) appendTiered() {
 	n.dial().batch(encoded(0, strings.Fields(strings.Repeat("value ", 100))...))
 }
 
-func (n *testNode) awaitBucket(what string, holds func(*wire.BucketStatus) bool) {
+func (n *testNode) awaitBucket(what string, holds func(*api.BucketStatus) bool) {
 	n.t.Helper()
 	n.eventually(what, func() error {
 		if b := n.Status().Bucket; !holds(b) {
@@ -54,13 +54,13 @@ func (n *testNode) awaitBucket(what string, holds func(*wire.BucketStatus) bool)
 
 func (n *testNode) awaitTiered(end uint64) {
 	n.t.Helper()
-	n.awaitBucket("tiering", func(b *wire.BucketStatus) bool { return b.Tier.EndOffset == end && b.LagSeconds == 0 })
+	n.awaitBucket("tiering", func(b *api.BucketStatus) bool { return b.Tier.EndOffset == end && b.LagSeconds == 0 })
 }
 
 // awaitLogged waits until the node has logged a text.
 func (n *testNode) awaitLogged(text string) {
 	n.t.Helper()
-	n.awaitBucket("the log line "+text, func(*wire.BucketStatus) bool { return strings.Contains(n.log.String(), text) })
+	n.awaitBucket("the log line "+text, func(*api.BucketStatus) bool { return strings.Contains(n.log.String(), text) })
 }
 
 func (n *testNode) requireReadable(first, end uint64) {
@@ -79,7 +79,7 @@ func TestNodesWithDifferentBuckets(t *testing.T) {
 	c.whole(100)
 	for _, n := range c.nodes {
 		n.awaitLogged("the nodes see different buckets")
-		n.awaitBucket("the gauge", func(b *wire.BucketStatus) bool { return b.Differs })
+		n.awaitBucket("the gauge", func(b *api.BucketStatus) bool { return b.Differs })
 	}
 	leader.stop()
 	require.NoError(t, os.RemoveAll(leader.dir+"-bucket"))
@@ -174,7 +174,7 @@ func TestBucketInsideDataDirectory(t *testing.T) {
 func TestForgottenBucketFlag(t *testing.T) {
 	t.Parallel()
 	n := startCluster(t, 1, tierTo(t.TempDir())).nodes[0]
-	n.awaitBucket("a base backup", func(b *wire.BucketStatus) bool { return b.NewestBase > 0 })
+	n.awaitBucket("a base backup", func(b *api.BucketStatus) bool { return b.NewestBase > 0 })
 	for _, intended := range []bool{false, true} {
 		n.stop()
 		n.tune = func(o *MemberOptions) { o.Server.NoBucket = intended }

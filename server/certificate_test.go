@@ -17,6 +17,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/authority"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -53,8 +54,8 @@ func TestLoginByCertificate(t *testing.T) {
 		}
 		return users[0].Name, nil
 	}
-	for _, g := range [][2]string{{"CN=till,O=Shop", "theirs"}, {"CN=reader,O=Shop", "theirs"}, {wire.Everyone, "default"}} {
-		require.NoError(t, c.root.Grant(ctx, g[0], wire.Grant{Right: wire.RightRead, Pattern: g[1], ACL: true}))
+	for _, g := range [][2]string{{"CN=till,O=Shop", "theirs"}, {"CN=reader,O=Shop", "theirs"}, {api.Everyone, "default"}} {
+		require.NoError(t, c.root.Grant(ctx, g[0], api.Grant{Right: api.RightRead, Pattern: g[1], ACL: true}))
 	}
 	reader, shop := c.certified(c.usersCA, named("reader", "Other")), c.certified(c.usersCA, named("till", "Shop"))
 	for want, o := range map[string]client.Options{
@@ -116,7 +117,7 @@ func TestCertificateBeforeUsers(t *testing.T) {
 	require.NoError(t, os.RemoveAll(wiped.dir))
 	wiped.start()
 	early := peerOn(t, tls.Client(dial(t, wiped.addr), reader))
-	early.send(wire.UsersRequest{})
+	early.send(callOf(api.ListUsers, api.None{}))
 	early.refused(wire.CodeOverloaded)
 
 	c.nodes[0].start()
@@ -127,7 +128,7 @@ func TestCertificateBeforeUsers(t *testing.T) {
 	}
 	_, err := connect(t, wiped.addr, client.Options{TLS: reader, Dial: dialWiped}).Users(t.Context())
 	require.NoError(t, err)
-	early.send(wire.UsersRequest{})
+	early.send(callOf(api.ListUsers, api.None{}))
 	early.refused(wire.CodeOverloaded)
 	_, err = early.c.Read(make([]byte, 1))
 	require.ErrorIs(t, err, io.EOF, "the client must connect again")

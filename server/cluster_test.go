@@ -16,6 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/replication/core"
@@ -282,7 +283,7 @@ func TestCluster(t *testing.T) {
 			_, err = q.c.Write(b)
 			require.NoError(t, err)
 			require.Equal(t, led.addr, q.refusal().Leader)
-			q.send(wire.AddNodeRequest{Node: 9, Address: "127.0.0.1:1"})
+			q.send(callOf(api.AddNode, api.NewNode{Node: 9, Address: "127.0.0.1:1"}))
 			require.Equal(t, led.addr, q.refusal().Leader)
 		}
 		require.NotEmpty(t, q.fetch(fetchOne{Offset: 2, MaxBytes: 1 << 20}).Data)
@@ -640,21 +641,21 @@ func TestManage(t *testing.T) {
 	p.append("a")
 	p.append("b")
 	c.whole(2)
-	var chains []wire.ChainResponse
+	var chains []api.Chain
 	for _, n := range c.nodes {
 		q := n.dial()
-		q.send(wire.ChainRequest{Offset: 1})
-		m, err := wire.Parse[wire.ChainResponse](q.frame().Payload)
+		q.send(callOf(api.GetChain, api.GlobalOffset{Offset: 1}))
+		m, err := api.GetChain.Result(q.frame().Payload)
 		require.NoError(t, err)
 		require.EqualValues(t, 1, m.First)
 		require.EqualValues(t, 2, m.Next)
 		chains = append(chains, m)
-		q.send(wire.ChainRequest{Offset: 2})
+		q.send(callOf(api.GetChain, api.GlobalOffset{Offset: 2}))
 		q.refused(wire.CodeInvalidOffset)
 		if n != led {
-			q.send(wire.TransferRequest{Node: uint16(n.id)})
+			q.send(callOf(api.Transfer, api.NodeID{Node: uint16(n.id)}))
 			require.Contains(t, q.refused(wire.CodeNotLeader), led.addr)
-			q.send(wire.AddNodeRequest{Node: 4, Address: "127.0.0.1:1"})
+			q.send(callOf(api.AddNode, api.NewNode{Node: 4, Address: "127.0.0.1:1"}))
 			require.Contains(t, q.refused(wire.CodeNotLeader), led.addr)
 		}
 	}
@@ -667,16 +668,16 @@ func TestManage(t *testing.T) {
 		led.addr:       fmt.Sprintf("%s is the address of node %d", led.addr, led.id),
 		"10.0.0.4:1":   "node 4 at 10.0.0.4:1 cannot reach this server at " + led.addr + ": name this server by an address that other machines can reach",
 	} {
-		p.send(wire.AddNodeRequest{Node: 4, Address: address})
+		p.send(callOf(api.AddNode, api.NewNode{Node: 4, Address: address}))
 		require.Contains(t, p.refused(wire.CodeChangeRefused), want)
 	}
-	p.send(wire.TransferRequest{Node: 9})
+	p.send(callOf(api.Transfer, api.NodeID{Node: 9}))
 	require.Contains(t, p.refused(wire.CodeChangeRefused), "node 9 is not in the cluster")
-	p.send(wire.RemoveRequest{Nodes: []uint16{9}})
+	p.send(callOf(api.RemoveNodes, api.NodeIDs{Nodes: []uint16{9}}))
 	require.Contains(t, p.refused(wire.CodeChangeRefused), "it is not in the cluster")
 	next := c.followers(led)[1]
-	p.send(wire.TransferRequest{Node: uint16(next.id)})
-	m, err := wire.Parse[wire.TransferResponse](p.frame().Payload)
+	p.send(callOf(api.Transfer, api.NodeID{Node: uint16(next.id)}))
+	m, err := api.Transfer.Result(p.frame().Payload)
 	require.NoError(t, err)
 	require.EqualValues(t, next.id, m.Node)
 	c.eventually("another leader", func() error {
@@ -692,7 +693,7 @@ func TestSingleServerRefusesTransfer(t *testing.T) {
 	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	p := newPeer(t, addr)
-	p.send(wire.TransferRequest{})
+	p.send(callOf(api.Transfer, api.NodeID{}))
 	require.Contains(t, p.refused(wire.CodeChangeRefused), "the only node")
 	send(t, p.c, "0a000000 01 ffffffff 01000000 76")
 	require.EqualValues(t, 0, p.offset())

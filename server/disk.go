@@ -14,7 +14,7 @@ import (
 
 	"github.com/zue-log/zue/internal/health"
 	"github.com/zue-log/zue/internal/units"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -41,7 +41,7 @@ func nearestExisting(dir string) string {
 }
 
 // diskStatus returns the part of hostStatus that describes the disk.
-func (in *instance) diskStatus() (h wire.HostStatus) {
+func (in *instance) diskStatus() (h api.HostStatus) {
 	h.FreeBytes, h.DiskBytes = diskSpace(in.member.opts.Dir)
 	_, h.ReserveBytes = in.node.Reserve()
 	return h
@@ -56,7 +56,7 @@ func (in *instance) spaceProblem() string {
 }
 
 // hostStatus returns the state of the member's machine.
-func (in *instance) hostStatus() wire.HostStatus {
+func (in *instance) hostStatus() api.HostStatus {
 	o, h := &in.member.opts, in.diskStatus()
 	h.Now, h.MaxFiles = time.Now().UnixMilli(), maxFiles()
 	h.Settings = map[string]string{

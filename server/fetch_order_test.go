@@ -42,8 +42,8 @@ func TestFetchInOrder(t *testing.T) {
 	require.Equal(t, []string{"2:69"}, fetch(request(0, 0, 0, 0)), "at least one batch")
 	require.Equal(t, []string{"2:69", "0:138"}, fetch(request(300, 0, 0, 0)))
 
-	p.send(wire.TrimRequest{Partition: a[0], Before: 1})
-	require.Equal(t, wire.TypeTrimResponse, p.frame().Type)
+	p.send(trimOf("a", 0, 1))
+	require.Equal(t, wire.TypeCallResponse, p.frame().Type)
 	require.Equal(t, []string{"0:invalid_offset", "2:invalid_offset"}, fetch(request(1000, 0, 0, 3)), "only the errors")
 
 	waiting := request(1000, 2, 1, 2)

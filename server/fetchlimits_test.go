@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/limit"
@@ -94,7 +95,7 @@ func TestFetchInOwnProtocolHasOnlyTheClientsLimits(t *testing.T) {
 	b := newBacklog(t, 400, 30, 1000)
 	p := newPeer(t, b.addr)
 	m := wire.FetchRequest{}
-	for _, q := range p.topics(wire.TopicsRequest{Names: []string{"wide"}}).Topics[0].Partitions {
+	for _, q := range p.topics(api.TopicLookup{Names: []string{"wide"}}).Topics[0].Partitions {
 		m.Partitions = append(m.Partitions, wire.FetchPartition{Partition: q.Number})
 	}
 	for _, m.MaxBytes = range []uint32{1 << 20, math.MaxUint32} {
@@ -111,7 +112,7 @@ func TestFetchInOwnProtocolHasOnlyTheClientsLimits(t *testing.T) {
 func TestLongFetchTakesTurns(t *testing.T) {
 	t.Parallel()
 	b := newBacklog(t, 1, 100, 10_000)
-	number := newPeer(t, b.addr).topics(wire.TopicsRequest{Names: []string{"wide"}}).Topics[0].Partitions[0].Number
+	number := newPeer(t, b.addr).topics(api.TopicLookup{Names: []string{"wide"}}).Topics[0].Partitions[0].Number
 	turns := func(maxBytes int) (n int) {
 		c := b.broker.System()
 		c.Meter = b.broker.Limits.NewMeter("") // its turn is over
@@ -230,7 +231,7 @@ func TestPreparedFetch(t *testing.T) {
 	require.Equal(t, slices.Repeat([]int{35}, partitions), fetchFrom(158))
 
 	p := newPeer(t, b.addr)
-	p.trim(p.topics(wire.TopicsRequest{Names: []string{"wide"}}).Topics[0].Partitions[0].Number, batches)
+	p.trim("wide", 0, batches)
 	b.request.SessionEpoch++
 	for i := range wanted {
 		wanted[i].FetchOffset = 193

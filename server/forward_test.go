@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/auth"
@@ -20,7 +21,7 @@ import (
 
 // forgedUser returns a forwarded request that adds a user, and claims to be from a key.
 func forgedUser(t *testing.T) []byte {
-	change := wire.UserChangeRequest{Op: wire.UserAdd, Name: "thief", Credentials: scram.NewCredentials("password")}
+	change := auth.UserChange{Op: auth.UserAdd, Name: "thief", Credentials: scram.NewCredentials("password")}
 	request, err := json.Marshal(map[string]any{"operation": "user.commit", "argument": []any{change}})
 	require.NoError(t, err)
 	return request
@@ -77,7 +78,7 @@ func TestInvalidNamesAreNotForwarded(t *testing.T) {
 	t.Parallel()
 	k := startCluster(t, 3)
 	k.whole(0)
-	r := createTopicsRequest(wire.MaxTopics, 1, false)
+	r := createTopicsRequest(api.MaxTopics, 1, false)
 	for i := range r.Topics[1:] {
 		r.Topics[1+i].Topic += strings.Repeat("<", 160)
 	}
@@ -115,11 +116,11 @@ func TestLeaderChecksPermissionsOfForwardedRequests(t *testing.T) {
 		t.Cleanup(meter.Close)
 		c.eventually("permissions on the follower", func() error {
 			caller = follower.broker.As(&id, meter)
-			return caller.CheckTopic(wire.RightDelete, "orders")
+			return caller.CheckTopic(api.RightDelete, "orders")
 		})
 		return caller
 	}
-	admin, grant := connect(t, led.addr, withKey(t, led.dir, nil)), wire.Grant{Right: wire.RightAdmin, Pattern: "orders"}
+	admin, grant := connect(t, led.addr, withKey(t, led.dir, nil)), api.Grant{Right: api.RightAdmin, Pattern: "orders"}
 	require.NoError(t, admin.CreateTopics(ctx, 1, "orders"))
 	orders, _ := led.current.node.Catalog().Lookup("orders")
 	callers := map[string]broker.Caller{"anonymous": caller(auth.Identity{})}
@@ -138,7 +139,7 @@ func TestLeaderChecksPermissionsOfForwardedRequests(t *testing.T) {
 		stale := callers[name]
 		err := stale.AppendAndWait([]broker.Batch{{To: broker.Numbered(orders.Partitions[0]), Body: body, Checksum: batch.Checksum(body)}})
 		require.ErrorIs(t, err, want, "append of the %s user", name)
-		err = stale.ChangeTopics([]broker.Change{{Op: wire.DeleteTopic, Name: "orders"}}, false)
+		err = stale.ChangeTopics([]broker.Change{{Op: api.DeleteTopic, Name: "orders"}}, false)
 		require.ErrorIs(t, err, want, "deletion by the %s user", name)
 	}
 }

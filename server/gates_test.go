@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
@@ -34,13 +35,13 @@ func (s *instance) occupy(t *testing.T, owner string) {
 func TestSlowRequestsOfOneUser(t *testing.T) {
 	t.Parallel()
 	c := startSecure(t, 1, false, func(s *broker.Options) { s.Limits.Timeouts.Frame = 500 * time.Millisecond })
-	require.NoError(t, c.root.Grant(t.Context(), "writer", wire.Grant{Right: wire.RightAdmin, Pattern: "mi*"}))
+	require.NoError(t, c.root.Grant(t.Context(), "writer", api.Grant{Right: api.RightAdmin, Pattern: "mi*"}))
 	c.led.current.occupy(t, "writer")
 	busy, other := c.login(c.led, "writer"), c.login(c.led, "root")
 	for _, m := range []message{
-		wire.StatusRequest{}, wire.TopicsRequest{}, wire.OffsetForTimeRequest{Partition: c.partitions["mine"]},
-		wire.TopicChangeRequest{Changes: []wire.TopicChange{{Op: wire.CreateTopic, Name: "mine2", Partitions: 1}}},
-		wire.UserChangeRequest{Op: wire.UserPassword, Name: "writer", Credentials: scram.NewCredentials("another password")},
+		callOf(api.GetStatus, api.None{}), callOf(api.LookUpTopics, api.TopicLookup{}), wire.OffsetForTimeRequest{Partition: c.partitions["mine"]},
+		callOf(api.ChangeTopics, api.TopicChanges{Changes: []api.TopicChange{{Op: api.CreateTopic, Name: "mine2", Partitions: 1}}}),
+		callOf(api.SetPassword, api.Password{User: "writer", Credentials: scram.NewCredentials("another password")}),
 	} {
 		busy.send(m)
 		require.Contains(t, busy.refused(wire.CodeOverloaded), "too many slow requests", "%T", m)
@@ -82,7 +83,7 @@ func TestScrapesOfOneUser(t *testing.T) {
 	c := startSecure(t, 1, false, func(s *broker.Options) {
 		s.Limits.Timeouts.Guest = time.Hour // all logins wait for each other
 		describe := s.Describe
-		s.Describe = func(st *wire.Status) {
+		s.Describe = func(st *api.Status) {
 			if blocked.Load() {
 				<-resume
 			}
@@ -115,7 +116,7 @@ func TestScrapesOfOneUser(t *testing.T) {
 func TestPartitionRate(t *testing.T) {
 	t.Parallel()
 	c := startSecure(t, 1, false, func(s *broker.Options) { s.Limits.Created = limit.NewRate(1, 15_000) })
-	require.NoError(t, c.root.Grant(t.Context(), "writer", wire.Grant{Right: wire.RightAdmin, Pattern: "mi*"}))
+	require.NoError(t, c.root.Grant(t.Context(), "writer", api.Grant{Right: api.RightAdmin, Pattern: "mi*"}))
 	writer := connect(t, c.led.addr, c.as("writer"))
 	for range 2 {
 		require.NoError(t, writer.CreateTopics(t.Context(), 10_000, "mill"))

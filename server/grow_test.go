@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/replication/core"
@@ -51,9 +52,9 @@ func newServers(t *testing.T, dir string, n int) *testCluster {
 func (n *testNode) add(other *testNode) {
 	n.t.Helper()
 	p := n.dial()
-	p.send(wire.AddNodeRequest{Node: uint16(other.id), Address: other.addr, Leader: n.addr})
+	p.send(callOf(api.AddNode, api.NewNode{Node: uint16(other.id), Address: other.addr, Leader: n.addr, Force: true}))
 	f := p.frame()
-	require.Equal(n.t, wire.TypeAddNodeResponse, f.Type, "%q", f.Payload)
+	require.Equal(n.t, wire.TypeCallResponse, f.Type, "%q", f.Payload)
 }
 
 // A log of the storage library becomes that of a single server, which then becomes a cluster of three nodes without a
@@ -110,9 +111,9 @@ func TestGrowAndShrink(t *testing.T) {
 	left := c.followers(led)[0]
 	gone := c.followers(left)
 	p = led.dial()
-	p.send(wire.RemoveRequest{Nodes: []uint16{uint16(gone[0].id), uint16(gone[1].id)}})
+	p.send(callOf(api.RemoveNodes, api.NodeIDs{Nodes: []uint16{uint16(gone[0].id), uint16(gone[1].id)}}))
 	f := p.frame()
-	require.Equal(t, wire.TypeRemoveResponse, f.Type, "%q", f.Payload)
+	require.Equal(t, wire.TypeCallResponse, f.Type, "%q", f.Payload)
 	c.eventually("one node", func() error {
 		if st := left.Status(); st.Role != "standalone" {
 			return fmt.Errorf("%s, %+v", st.Role, st.Cluster)

@@ -20,6 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
@@ -60,7 +61,7 @@ func requireEnd(t *testing.T, p *client.Partition, want uint64) {
 func TestOnlyAdministratorsImport(t *testing.T) {
 	t.Parallel()
 	c, ctx := startSecure(t, 1, false), t.Context()
-	require.NoError(t, c.root.Grant(ctx, "writer", wire.Grant{Right: wire.RightAdmin, Pattern: "mi*"}))
+	require.NoError(t, c.root.Grant(ctx, "writer", api.Grant{Right: api.RightAdmin, Pattern: "mi*"}))
 	owner := connect(t, c.led.addr, c.as("writer"))
 	p := beginImport(t, c.root, "migrated", nil)
 	b := sparse.Batch(p.Number(), 0, 5)
@@ -103,7 +104,7 @@ func TestSizeAfterTrim(t *testing.T) {
 	first, second := sparse.Batch(p.Number(), 0, 0, 1), sparse.Batch(p.Number(), 2, 10, 11)
 	require.NoError(t, c.Import(t.Context(), first, second))
 	caller := s.broker.System()
-	inventory, err := caller.Inventory(wire.RightDescribe)
+	inventory, err := caller.Inventory(api.RightDescribe)
 	require.NoError(t, err)
 	topic, _ := inventory.Topic("orders")
 	for _, step := range []struct{ before, bytes int }{
@@ -247,7 +248,7 @@ func TestImportStateIsVisibleButNoSetting(t *testing.T) {
 		for _, name := range []string{"the source of the import", "the end of the import"} {
 			requireCode(t, wire.CodeInvalidTopic, c.AlterTopics(ctx, client.Settings{name: "1"}, "orders"))
 		}
-		found := newPeer(t, addr).topics(wire.TopicsRequest{Usage: true, Names: []string{"orders", "plain"}}).Topics
+		found := newPeer(t, addr).topics(api.TopicLookup{Usage: true, Names: []string{"orders", "plain"}}).Topics
 		require.Equal(t, "cluster/orders", found[0].Source)
 		require.Equal(t, importing, found[0].Importing)
 		require.Equal(t, found[1].Settings, found[0].Settings)
@@ -376,7 +377,7 @@ func TestReadersSkipImportedGaps(t *testing.T) {
 		require.Equal(t, want[:1], a.page(fmt.Sprint("/v1/topics/orders/records?order=newest&offset=", offsets[1])).values())
 		require.Empty(t, a.page(fmt.Sprint("/v1/topics/orders/records?offset=", last+1)).values())
 		began := a.page("/v1/records?topics=default,orders&limit=1").Began
-		require.Equal(t, want, pages([]*api{a}, rand.New(rand.NewPCG(1, 1)), "/v1/records?topics=default,orders", began))
+		require.Equal(t, want, pages([]*httpAPI{a}, rand.New(rand.NewPCG(1, 1)), "/v1/records?topics=default,orders", began))
 	})
 	t.Run("Kafka's share group", func(t *testing.T) {
 		reset := &kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{{

@@ -15,6 +15,7 @@ import (
 
 	"github.com/zue-log/zue/internal/health"
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/transport"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
@@ -233,8 +234,9 @@ func (in *instance) serve() {
 	protocols := []conn.Protocol{in.peerProtocol()}
 	if !o.HTTP.Off {
 		in.web = web.New(web.Options{
-			Operations: in.broker.Operations(),
-			Broker:     in.broker, Groups: in.groups, Metrics: m.metrics, SentBytes: func() uint64 { return in.conns.Stats().SentBytes },
+			Access: in.broker.As, Operations: in.broker.Operations(), Monitor: in.broker, Addresses: in.cluster,
+			Users: in.users, Keys: m.keys, Limits: parts.Limits,
+			Groups: in.groups, Metrics: m.metrics, SentBytes: func() uint64 { return in.conns.Stats().SentBytes },
 			Hosts: o.HTTP.Hosts, Origins: o.HTTP.Origins, ReadOnly: o.HTTP.ReadOnly, Pprof: o.HTTP.Pprof,
 		})
 		protocols = append(protocols, in.web.Protocol())
@@ -261,7 +263,7 @@ func (in *instance) serve() {
 }
 
 // describe adds the connections, the machine and the transactions to a status.
-func (in *instance) describe(st *wire.Status) {
+func (in *instance) describe(st *api.Status) {
 	stats := in.conns.Stats()
 	st.BootstrapsAlone = in.member.opts.bootstrapsAlone()
 	st.Version, st.Host = Version, in.hostStatus()
@@ -288,11 +290,11 @@ func (in *instance) describe(st *wire.Status) {
 }
 
 // transactionsStatus returns what the coordinator knows about transactions.
-func (in *instance) transactionsStatus() wire.TransactionsStatus {
+func (in *instance) transactionsStatus() api.TransactionsStatus {
 	t := in.groups.TransactionStats()
-	st := wire.TransactionsStatus{IDs: t.IDs, Open: t.Open, MemoryBytes: t.Memory, Commits: t.Commits, Aborts: t.Aborts, Timeouts: t.Timeouts}
+	st := api.TransactionsStatus{IDs: t.IDs, Open: t.Open, MemoryBytes: t.Memory, Commits: t.Commits, Aborts: t.Aborts, Timeouts: t.Timeouts}
 	if o := t.Oldest; o.ID != "" {
-		st.Oldest = &wire.OpenTransaction{ID: o.ID, AgeSeconds: o.Age.Seconds(), TimeoutSeconds: o.Timeout.Seconds(), Partitions: len(o.Partitions)}
+		st.Oldest = &api.OpenTransaction{ID: o.ID, AgeSeconds: o.Age.Seconds(), TimeoutSeconds: o.Timeout.Seconds(), Partitions: len(o.Partitions)}
 	}
 	return st
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage/vfs"
 )
@@ -80,6 +81,6 @@ func (n *testNode) startEmpty(tune func(*MemberOptions)) {
 func (n *testNode) listUsersAnonymously() error {
 	conn := dial(n.t, n.addr)
 	defer conn.Close()
-	_, err := wire.Exchange(conn, wire.UsersRequest{}.AppendTo(nil), wire.TypeUsersResponse)
+	_, err := wire.Exchange(conn, callOf(api.ListUsers, api.None{}).AppendTo(nil), wire.TypeCallResponse)
 	return err
 }

@@ -215,7 +215,7 @@ func TestKafkaDamagedOffsets(t *testing.T) {
 	k.whole(100)
 	next := k.followers(led)[0]
 	damage(t, next.dir)
-	led.dial().send(wire.TransferRequest{Node: uint16(next.id)})
+	led.dial().send(callOf(api.Transfer, api.NodeID{Node: uint16(next.id)}))
 	c = dial(t, next.addr)
 	var got int64
 	k.eventually("the offset", func() (err error) {

@@ -20,7 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -178,7 +178,7 @@ func TestKafkaOffsetsAndLeaders(t *testing.T) {
 				return
 			}
 			p := led.dial()
-			p.send(wire.TransferRequest{})
+			p.send(callOf(api.Transfer, api.NodeID{}))
 			p.frame()
 		}()
 		k.eventually("20 more commits", func() error {

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
@@ -103,7 +104,7 @@ func TestSizesForClientThatHasGone(t *testing.T) {
 	addr, s, _ := start(t, storage.Options{})
 	require.NoError(t, commitOffset(t, dial(t, addr), "g", 1))
 	caller := s.broker.System()
-	inventory, err := caller.Inventory(wire.RightDescribe)
+	inventory, err := caller.Inventory(api.RightDescribe)
 	require.NoError(t, err)
 	compacted, _ := inventory.Topic(wire.OffsetsTopic)
 	size, err := inventory.Size(compacted, 0)

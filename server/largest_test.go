@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
@@ -133,8 +134,8 @@ func TestCompactWellCompressedBatch(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			c := startCluster(t, 3, func(o *MemberOptions) { o.CleanInterval = 20 * time.Millisecond })
 			led := c.leader()
-			settings := []wire.SettingChange{{Name: "cleanup.policy", Value: "compact"}, {Name: "delete.retention.ms", Value: "0"}}
-			require.Equal(t, []string{""}, led.dial().change(wire.TopicChange{Op: wire.CreateTopic, Name: "t", Partitions: 2, Settings: settings}))
+			settings := []api.SettingChange{{Name: "cleanup.policy", Value: "compact"}, {Name: "delete.retention.ms", Value: "0"}}
+			require.Equal(t, []string{""}, led.dial().change(api.TopicChange{Op: api.CreateTopic, Name: "t", Partitions: 2, Settings: settings}))
 			const partition, other = 1, 2
 			body, value := repeatedValues(t, test.count, test.size)
 			led.awaitCompacted(other, led.appendBatch(partition, body))

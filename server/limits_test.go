@@ -19,6 +19,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/broker"
@@ -32,7 +33,7 @@ import (
 // reached returns how often the status says that a limit was reached.
 func (s *instance) reached(name string) uint64 {
 	all := s.member.Status().Limits
-	return all[slices.IndexFunc(all, func(l wire.LimitStatus) bool { return l.Name == name })].Count
+	return all[slices.IndexFunc(all, func(l api.LimitStatus) bool { return l.Name == name })].Count
 }
 
 // A flexible version can have a longer string than any answer can repeat.
@@ -322,7 +323,7 @@ func TestPanicEndsOneConnection(t *testing.T) {
 	var broken atomic.Bool
 	addr, s, _ := start(t, storage.Options{Logger: slog.New(slog.NewTextHandler(&log, nil))}, func(s *broker.Options) {
 		describe := s.Describe
-		s.Describe = func(st *wire.Status) {
+		s.Describe = func(st *api.Status) {
 			if broken.Load() {
 				panic("planted")
 			}
@@ -331,7 +332,7 @@ func TestPanicEndsOneConnection(t *testing.T) {
 	})
 	broken.Store(true)
 	own, other := newPeer(t, addr), newPeer(t, addr)
-	own.send(wire.StatusRequest{})
+	own.send(callOf(api.GetStatus, api.None{}))
 	rest, err := io.ReadAll(own.c)
 	require.NoError(t, err)
 	require.Empty(t, rest)
@@ -349,7 +350,7 @@ func TestCommitWithoutFreePartitions(t *testing.T) {
 	k := startCluster(t, 1, func(o *MemberOptions) { o.Server.MaxPartitions = 5 })
 	p := k.nodes[0].dial()
 	p.create("all", 4)
-	require.NotEqual(t, []string{""}, p.change(wire.TopicChange{Op: wire.CreateTopic, Name: "__spare", Partitions: 2}))
+	require.NotEqual(t, []string{""}, p.change(api.TopicChange{Op: api.CreateTopic, Name: "__spare", Partitions: 2}))
 	require.NoError(t, commitOffset(t, dial(t, k.nodes[0].addr), "g", 1))
 }
 
@@ -380,7 +381,7 @@ func TestAbandonedHTTPRequests(t *testing.T) {
 	resume := make(chan struct{})
 	addr, _, _ := start(t, storage.Options{}, func(s *broker.Options) {
 		describe := s.Describe
-		s.Describe = func(st *wire.Status) {
+		s.Describe = func(st *api.Status) {
 			if blocked.Load() {
 				<-resume
 			}

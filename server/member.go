@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/replication/core"
@@ -316,7 +316,7 @@ func (m *Member) instance() *instance {
 }
 
 // Status returns the same status that clients get.
-func (m *Member) Status() wire.Status {
+func (m *Member) Status() api.Status {
 	system := m.instance().broker.System()
 	st, _ := system.Status() // only a missing right makes it fail
 	return st

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/limit"
@@ -175,7 +176,7 @@ func TestPanicInSharedState(t *testing.T) {
 func TestKafkaMonitor(t *testing.T) {
 	t.Parallel()
 	ctx, c := t.Context(), startSecure(t, 3, false)
-	require.NoError(t, c.root.Grant(ctx, "reader", wire.Grant{Right: wire.RightRead, Pattern: "__*"}))
+	require.NoError(t, c.root.Grant(ctx, "reader", api.Grant{Right: api.RightRead, Pattern: "__*"}))
 	ask := func() error {
 		r := &kmsg.MetadataRequest{AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: new(wire.OffsetsTopic)}}}
 		a, err := r.RequestWith(ctx, c.kafka("reader", kgo.SeedBrokers(c.followers(c.led)[0].addr)).SeedBrokers()[0])
@@ -183,7 +184,7 @@ func TestKafkaMonitor(t *testing.T) {
 		return kerr.ErrorForCode(a.Topics[0].ErrorCode)
 	}
 	require.Equal(t, kerr.TopicAuthorizationFailed, ask())
-	require.NoError(t, c.root.Grant(ctx, "reader", wire.Grant{Right: wire.RightRead, Pattern: wire.OffsetsTopic}))
+	require.NoError(t, c.root.Grant(ctx, "reader", api.Grant{Right: api.RightRead, Pattern: wire.OffsetsTopic}))
 	c.eventually("the topic", ask)
 
 	admin := kadm.NewClient(c.kafka("root"))

@@ -65,8 +65,6 @@ func TestIdempotentAppend(t *testing.T) {
 	p.sendBatch(produced(a, 0, 8, "x"))
 	p.refused(wire.CodeProducerFenced)
 	require.EqualValues(t, 10, log.EndOffset())
-	p.send(wire.ProducerRequest{Log: 1})
-	p.refused(wire.CodeUnknownLog)
 }
 
 func TestIdempotentAppendAfterRestart(t *testing.T) {

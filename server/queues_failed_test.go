@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/storage"
@@ -20,7 +20,7 @@ import (
 
 const longLocks = "share.record.lock.duration.ms=3600000"
 
-func (a *api) redrive() coordinator.FailedJobs {
+func (a *httpAPI) redrive() coordinator.FailedJobs {
 	return decoded[coordinator.FailedJobs](a.t, a.want(http.StatusOK, "POST /v1/queues/g/redrive", "{}"))
 }
 
@@ -118,9 +118,9 @@ func TestRedrive(t *testing.T) {
 func TestRedriveListsCompactedRecords(t *testing.T) {
 	t.Parallel()
 	n := startCluster(t, 1, func(o *MemberOptions) { o.CleanInterval = 20 * time.Millisecond }).nodes[0]
-	settings := []wire.SettingChange{{Name: "cleanup.policy", Value: "compact"}}
+	settings := []api.SettingChange{{Name: "cleanup.policy", Value: "compact"}}
 	for _, name := range []string{"t", "filler"} {
-		require.Equal(t, []string{""}, n.dial().change(wire.TopicChange{Op: wire.CreateTopic, Name: name, Partitions: 1, Settings: settings}))
+		require.Equal(t, []string{""}, n.dial().change(api.TopicChange{Op: api.CreateTopic, Name: name, Partitions: 1, Settings: settings}))
 	}
 	const partition, filler = 1, 2
 	var records []storage.Record
@@ -154,7 +154,7 @@ func TestPermissionsOnFailedJobs(t *testing.T) {
 		a.as("reader").want(http.StatusOK, route, `{"topic":"mine"}`)
 	}
 	require.Equal(t, 1, c.led.Status().DroppedJobs)
-	require.NoError(t, c.root.Grant(t.Context(), "writer", wire.Grant{Right: wire.RightRead, Pattern: "group:g"}))
+	require.NoError(t, c.root.Grant(t.Context(), "writer", api.Grant{Right: api.RightRead, Pattern: "group:g"}))
 	a.as("reader").want(http.StatusForbidden, "GET /v1/queues/g/failed", "")
 	for _, route := range routes {
 		a.as("reader").want(http.StatusForbidden, route, `{"topic":"mine"}`)

@@ -17,14 +17,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/tests/harness"
 )
 
 // jobsOf sends a receive for any group.
-func (a *api) jobsOf(group, body string) []job {
+func (a *httpAPI) jobsOf(group, body string) []job {
 	a.t.Helper()
 	return decoded[struct{ Deliveries []job }](a.t, a.want(http.StatusOK, "POST /v1/queues/"+group+"/receive", body)).Deliveries
 }
@@ -41,7 +41,7 @@ func compressedJobs(t *testing.T, count, size int) []byte {
 }
 
 // fillPartitions appends one record to each partition of a topic.
-func (a *api) fillPartitions(topic string, partitions int) {
+func (a *httpAPI) fillPartitions(topic string, partitions int) {
 	for first := 0; first < partitions; first += 1000 {
 		var records []string
 		for i := first; i < min(first+1000, partitions); i++ {
@@ -145,9 +145,9 @@ func TestAbandonedQueuesLeaveRoomForGroups(t *testing.T) {
 func TestQueueSurvivesCompaction(t *testing.T) {
 	t.Parallel()
 	n := startCluster(t, 1, func(o *MemberOptions) { o.CleanInterval = 20 * time.Millisecond }).nodes[0]
-	settings := []wire.SettingChange{{Name: "cleanup.policy", Value: "compact"}, {Name: "delete.retention.ms", Value: "0"}}
-	require.Equal(t, []string{""}, n.dial().change(wire.TopicChange{Op: wire.CreateTopic, Name: "t", Partitions: 1, Settings: settings}))
-	require.Equal(t, []string{""}, n.dial().change(wire.TopicChange{Op: wire.CreateTopic, Name: "filler", Partitions: 1, Settings: settings}))
+	settings := []api.SettingChange{{Name: "cleanup.policy", Value: "compact"}, {Name: "delete.retention.ms", Value: "0"}}
+	require.Equal(t, []string{""}, n.dial().change(api.TopicChange{Op: api.CreateTopic, Name: "t", Partitions: 1, Settings: settings}))
+	require.Equal(t, []string{""}, n.dial().change(api.TopicChange{Op: api.CreateTopic, Name: "filler", Partitions: 1, Settings: settings}))
 	const partition, filler = 1, 2
 	var records, tombstones []storage.Record
 	for i := range 12 {
@@ -214,7 +214,7 @@ func TestRevocationEndsAReceive(t *testing.T) {
 		status <- got
 	}()
 	a.receive("mine", 1, "100ms") // the other request probably waits by now
-	require.NoError(t, c.root.Revoke(t.Context(), "reader", wire.Grant{Right: wire.RightRead, Pattern: "mi*"}))
+	require.NoError(t, c.root.Revoke(t.Context(), "reader", api.Grant{Right: api.RightRead, Pattern: "mi*"}))
 	a.as("root").put("mine", 0, "secret")
 	require.Equal(t, http.StatusForbidden, <-status)
 }
@@ -230,7 +230,7 @@ func TestResultsAreWrittenOnce(t *testing.T) {
 	require.NoError(t, configureGroup(t, k, "errors.deadletterqueue.topic.name=dead", "errors.deadletterqueue.copy.record.enable=true",
 		"share.record.lock.duration.ms=1000", "share.delivery.count.limit=1000", "share.retry.backoff.ms=0"))
 	newAPI(t, led.addr).want(http.StatusOK, "POST /v1/topics/jobs/records", `{"records":[`+strings.Repeat(`{"value":"v"},`, count-1)+`{"value":"v"}]}`)
-	var apis []*api
+	var apis []*httpAPI
 	for _, n := range c.nodes {
 		apis = append(apis, newAPI(t, n.addr))
 	}

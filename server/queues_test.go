@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/storage"
@@ -26,14 +26,14 @@ type job struct {
 }
 
 // receive gets up to limit records of a topic for the group "g", which begins at the start.
-func (a *api) receive(topic string, limit int, wait string) []job {
+func (a *httpAPI) receive(topic string, limit int, wait string) []job {
 	a.t.Helper()
 	body := fmt.Sprintf(`{"topic":%q,"limit":%d,"wait":%q,"from":"start"}`, topic, limit, wait)
 	return decoded[struct{ Deliveries []job }](a.t, a.want(http.StatusOK, "POST /v1/queues/g/receive", body)).Deliveries
 }
 
 // settle sends an outcome for jobs of the group "g". more has further members of the body.
-func (a *api) settle(status int, outcome, more string, jobs ...job) string {
+func (a *httpAPI) settle(status int, outcome, more string, jobs ...job) string {
 	a.t.Helper()
 	var receipts []string
 	for _, j := range jobs {
@@ -247,12 +247,12 @@ func TestRightsOnQueues(t *testing.T) {
 
 	// A user that may alter the group must not get the records of another topic as dead letters.
 	require.NoError(t, c.root.AddUser(ctx, "mallory", passwordOf("mallory")))
-	require.NoError(t, c.root.Grant(ctx, "mallory", wire.Grant{Right: wire.RightAdmin, Pattern: "mi*"}))
+	require.NoError(t, c.root.Grant(ctx, "mallory", api.Grant{Right: api.RightAdmin, Pattern: "mi*"}))
 	require.ErrorIs(t, configureGroup(t, c.kafka("mallory"), "errors.deadletterqueue.topic.name=theirs"), kerr.TopicAuthorizationFailed)
 	require.NoError(t, configureGroup(t, c.kafka("mallory"), "errors.deadletterqueue.topic.name=mine", "errors.deadletterqueue.copy.record.enable=true"))
 	a.as("root").settle(http.StatusOK, "reject", "", jobs...)
 	require.Equal(t, []string{"record of mine"}, a.as("root").page("/v1/topics/mine/records").values())
-	require.NoError(t, c.root.Grant(ctx, "mallory", wire.Grant{Right: wire.RightRead, Pattern: "theirs"}))
+	require.NoError(t, c.root.Grant(ctx, "mallory", api.Grant{Right: api.RightRead, Pattern: "theirs"}))
 	require.Equal(t, []string{"record of theirs"}, a.as("root").page("/v1/topics/mine/records?offset=1&wait=60").values())
 }
 

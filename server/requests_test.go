@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/storage"
@@ -20,6 +21,15 @@ import (
 
 // message is a request.
 type message interface{ AppendTo([]byte) []byte }
+
+// callOf returns the request for an operation.
+func callOf[A, R any](op api.Op[A, R], argument A) wire.CallRequest {
+	m, err := op.Request(argument)
+	if err != nil {
+		panic(err)
+	}
+	return m
+}
 
 // peer is a client connection.
 type peer struct {
@@ -84,11 +94,10 @@ func (p *peer) refusal() wire.Refusal {
 // oneBatch is a request to append one batch.
 type oneBatch struct {
 	wire.AppendBatch
-	Log wire.LogID
 }
 
 func (m oneBatch) AppendTo(dst []byte) ([]byte, error) {
-	return wire.BatchAppendRequest{Log: m.Log, Batches: []wire.AppendBatch{m.AppendBatch}}.AppendTo(dst)
+	return wire.BatchAppendRequest{Batches: []wire.AppendBatch{m.AppendBatch}}.AppendTo(dst)
 }
 
 // receipt is the response to a oneBatch.
@@ -109,7 +118,6 @@ func parseReceipt(payload []byte) (receipt, error) {
 
 // fetchOne is a request to fetch records of one partition.
 type fetchOne struct {
-	Log                            wire.LogID
 	Partition                      uint32
 	Offset                         uint64
 	MaxBytes, MinBytes, WaitMillis uint32
@@ -117,7 +125,7 @@ type fetchOne struct {
 
 func (m fetchOne) AppendTo(dst []byte) []byte {
 	return wire.FetchRequest{
-		Log: m.Log, MaxBytes: m.MaxBytes, MinBytes: m.MinBytes, WaitMillis: m.WaitMillis,
+		MaxBytes: m.MaxBytes, MinBytes: m.MinBytes, WaitMillis: m.WaitMillis,
 		Partitions: []wire.FetchPartition{{Partition: m.Partition, Offset: m.Offset}},
 	}.AppendTo(dst)
 }
@@ -247,10 +255,6 @@ func TestBatchAppend(t *testing.T) {
 	bad.Checksum = batch.Checksum(bad.Body)
 	p.sendBatch(bad)
 	p.refused(wire.CodeInvalidMessage)
-	other := encoded(batch.CodecNone, "x")
-	other.Log = 7
-	p.sendBatch(other)
-	p.refused(wire.CodeUnknownLog)
 	require.EqualValues(t, 6, log.EndOffset())
 
 	// Without sync, the receipt reports no copies on disk.
@@ -324,8 +328,6 @@ func TestFetch(t *testing.T) {
 	require.Equal(t, want[1:3], valuesOf(t, p.fetch(fetchOne{Offset: 1}), 1), "within a batch")
 	require.Empty(t, p.fetch(fetchOne{Offset: 300, MaxBytes: 100}).Data)
 	require.Equal(t, wire.CodeInvalidOffset, p.fetch(fetchOne{Offset: 301}).Error.Code)
-	p.send(fetchOne{Log: 1})
-	p.refused(wire.CodeUnknownLog)
 }
 
 // A fetch waits until there are enough entries, its time is up, or the server stops.
@@ -374,8 +376,6 @@ func TestOffsetForTime(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, want, m.Offset)
 	}
-	p.send(wire.OffsetForTimeRequest{Log: 9})
-	p.refused(wire.CodeUnknownLog)
 }
 
 func TestStatusAndHello(t *testing.T) {
@@ -385,15 +385,15 @@ func TestStatusAndHello(t *testing.T) {
 	p.send(wire.HelloRequest{Version: 9, Client: "test"})
 	h, err := wire.Parse[wire.HelloResponse](p.frame().Payload)
 	require.NoError(t, err)
-	require.Equal(t, wire.HelloResponse{Version: 1, Server: "zue-server/" + Version, MaxFrame: wire.MaxLargeFrame}, h)
+	require.Equal(t, wire.HelloResponse{Version: 1, Server: "zue-server/" + Version}, h)
 	p.send(wire.HelloRequest{})
 	require.Equal(t, wire.Refusal{Code: wire.CodeInvalidMessage, Message: "hello with version 0: versions start at 1"}, p.refusal())
 	p.batch(encoded(batch.CodecNone, "a", "b"))
-	p.send(wire.StatusRequest{})
-	m, err := wire.Parse[wire.StatusResponse](p.frame().Payload)
+	p.send(callOf(api.GetStatus, api.None{}))
+	m, err := wire.Parse[wire.CallResponse](p.frame().Payload)
 	require.NoError(t, err)
-	var st wire.Status
-	require.NoError(t, json.Unmarshal(m.JSON, &st))
+	var st api.Status
+	require.NoError(t, json.Unmarshal(m.Result, &st))
 	require.Equal(t, "standalone", st.Role)
 	require.Equal(t, "interval=1s", st.Sync)
 	require.Contains(t, st.SyncMeaning, "survives")
@@ -401,10 +401,7 @@ func TestStatusAndHello(t *testing.T) {
 	require.Equal(t, 1, st.Connections)
 	require.Positive(t, st.FileBytes)
 	require.Positive(t, st.LiveBytes, "the active segment counts")
-	for _, m := range []message{wire.StatusRequest{Log: 2}, wire.BarrierRequest{Log: 2}} {
-		p.send(m)
-		require.Equal(t, wire.CodeUnknownLog, p.refusal().Code)
-	}
+
 }
 
 // The server refuses connections beyond the limit, and accepts new ones when others are closed.

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
@@ -27,7 +28,7 @@ func TestReservedTopics(t *testing.T) {
 	addr, s, _ := start(t, storage.Options{})
 	p, c := newPeer(t, addr), dial(t, addr)
 	for _, name := range wire.ReservedTopics() {
-		p.send(wire.TopicChangeRequest{Changes: []wire.TopicChange{{Op: wire.CreateTopic, Name: name, Partitions: 1}}})
+		p.send(callOf(api.ChangeTopics, api.TopicChanges{Changes: []api.TopicChange{{Op: api.CreateTopic, Name: name, Partitions: 1}}}))
 		require.Equal(t, wire.TypeError, p.frame().Type, name)
 		require.NotZero(t, createTopic(t, c, name).ErrorCode, name)
 		askKafka[*kmsg.MetadataResponse](t, c, &kmsg.MetadataRequest{AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: &name}}})
@@ -41,13 +42,13 @@ func TestReservedTopics(t *testing.T) {
 	require.NoError(t, err)
 	batches, err := encoded(batch.CodecNone, "v").to(number).AppendTo(nil)
 	require.NoError(t, err)
-	for _, m := range []message{frameOf(record), frameOf(batches), wire.TrimRequest{Partition: number}} {
+	for _, m := range []message{frameOf(record), frameOf(batches), trimOf(wire.OffsetsTopic, 0, 0)} {
 		p.send(m)
 		require.Contains(t, p.refused(wire.CodeInvalidTopic), "only the server may change")
 	}
-	for _, change := range []wire.TopicChange{{Op: wire.DeleteTopic}, {Op: wire.AlterTopic}, {Op: wire.GrowTopic, Partitions: 2}} {
+	for _, change := range []api.TopicChange{{Op: api.DeleteTopic}, {Op: api.AlterTopic}, {Op: api.GrowTopic, Partitions: 2}} {
 		change.Name = wire.OffsetsTopic
-		p.send(wire.TopicChangeRequest{Changes: []wire.TopicChange{change}})
+		p.send(callOf(api.ChangeTopics, api.TopicChanges{Changes: []api.TopicChange{change}}))
 		p.refused(wire.CodeInvalidTopic)
 	}
 
@@ -70,7 +71,7 @@ func TestPageOfCompactedTopic(t *testing.T) {
 		o.Storage.SegmentBytes, o.CleanInterval = storage.MinSegmentBytes, 10*time.Millisecond
 	})
 	n := c.nodes[0]
-	compact := wire.TopicChange{Op: wire.AlterTopic, Name: "default", Settings: []wire.SettingChange{{Name: "cleanup.policy", Value: "compact"}}}
+	compact := api.TopicChange{Op: api.AlterTopic, Name: "default", Settings: []api.SettingChange{{Name: "cleanup.policy", Value: "compact"}}}
 	require.Equal(t, []string{""}, n.dial().change(compact))
 	writer := connect(t, n.addr, client.Options{})
 	c.eventually("the removal of the first segment", func() error {

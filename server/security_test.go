@@ -22,9 +22,9 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/authority"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/kafka"
 	"github.com/zue-log/zue/storage"
@@ -106,9 +106,9 @@ func startSecure(t testing.TB, nodes int, withTLS bool, tune ...func(*broker.Opt
 	ctx, last := t.Context(), c.nodes[nodes-1] // a follower passes the change on
 	require.NoError(t, connect(t, last.addr, withKey(t, last.dir, c.tls)).AddUser(ctx, "root", passwordOf("root")))
 	c.root = connect(t, c.led.addr, c.as("root"))
-	for user, right := range map[string]wire.Right{"reader": wire.RightRead, "writer": wire.RightWrite} {
+	for user, right := range map[string]api.Right{"reader": api.RightRead, "writer": api.RightWrite} {
 		require.NoError(t, c.root.AddUser(ctx, user, passwordOf(user)))
-		require.NoError(t, c.root.Grant(ctx, user, wire.Grant{Right: right, Pattern: "mi*"}))
+		require.NoError(t, c.root.Grant(ctx, user, api.Grant{Right: right, Pattern: "mi*"}))
 	}
 	p := c.login(c.led, "root")
 	c.partitions = map[string]uint32{"default": 0, "mine": p.create("mine", 1)[0], "theirs": p.create("theirs", 1)[0]}
@@ -123,7 +123,7 @@ func startSecure(t testing.TB, nodes int, withTLS bool, tune ...func(*broker.Opt
 func withKey(t testing.TB, dir string, config *tls.Config) client.Options {
 	keys, err := ReadSecrets(filepath.Join(dir, AdminKeyFile))
 	require.NoError(t, err)
-	return client.Options{TLS: config, User: wire.KeyUser(keys[0]), Password: keys[0]}
+	return client.Options{TLS: config, User: api.KeyUser(keys[0]), Password: keys[0]}
 }
 
 func connect(t testing.TB, addr string, o client.Options) *client.Client {
@@ -170,7 +170,7 @@ func TestFirstAdministrator(t *testing.T) {
 	n := startCluster(t, 1).nodes[0]
 	stranger, waiting := connect(t, n.addr, client.Options{}), n.dial()
 	requireCode(t, wire.CodeUnauthenticated, stranger.AddUser(t.Context(), "first", "password"))
-	waiting.send(wire.TopicChangeRequest{Changes: []wire.TopicChange{{Op: wire.TopicOp(catalog.Create), Name: wire.UsersTopic, Partitions: 1}}})
+	waiting.send(callOf(api.ChangeTopics, api.TopicChanges{Changes: []api.TopicChange{{Op: api.CreateTopic, Name: wire.UsersTopic, Partitions: 1}}}))
 	waiting.refused(wire.CodeForbidden)
 	waiting.send(wire.FetchRequest{WaitMillis: 20_000, MinBytes: 1, MaxBytes: 1 << 20, Partitions: []wire.FetchPartition{{Partition: wire.WholeLog}}})
 	info, err := os.Stat(filepath.Join(n.dir, AdminKeyFile))
@@ -185,7 +185,7 @@ func TestFirstAdministrator(t *testing.T) {
 	requireCode(t, wire.CodeInvalidUser, local.DeleteUser(t.Context(), "root"))
 
 	// Without a secret, no host is a node.
-	require.ErrorContains(t, local.AddNode(t.Context(), 2, "127.0.0.1:1"), "needs a secret")
+	require.ErrorContains(t, local.AddNode(t.Context(), api.NewNode{Node: 2, Address: "127.0.0.1:1", Force: true}), "needs a secret")
 	p := n.dial()
 	p.send(peerHelloTo(1))
 	require.Equal(t, wire.TypePeerChallenge, p.frame().Type)
@@ -211,10 +211,10 @@ func TestNothingWithoutLogin(t *testing.T) {
 	}
 	p.send(frameOf{0, 0, 1, 0, 1}) // the server does not wait for a large frame
 	p.refused(wire.CodeUnauthenticated)
-	for _, api := range kafka.Versions() {
-		if k := kmsg.Key(api.ApiKey); k != kmsg.ApiVersions && k != kmsg.SASLHandshake && k != kmsg.SASLAuthenticate {
+	for _, v := range kafka.Versions() {
+		if k := kmsg.Key(v.ApiKey); k != kmsg.ApiVersions && k != kmsg.SASLHandshake && k != kmsg.SASLAuthenticate {
 			conn, r := dial(t, c.led.addr), k.Request()
-			r.SetVersion(api.MaxVersion)
+			r.SetVersion(v.MaxVersion)
 			sendKafka(t, conn, r)
 			_, err := conn.Read(make([]byte, 1))
 			require.ErrorIs(t, err, io.EOF, k.Name())
@@ -304,42 +304,45 @@ func TestRights(t *testing.T) {
 		forbidden(p, wire.PartitionReadRequest{Partition: partition})
 		requireCode(t, wire.CodeForbidden, fetch(p, partition).Error)
 	}
-	cannotWrite := func(p *peer, partition uint32) {
+	cannotWrite := func(p *peer, topic string) {
 		t.Helper()
-		forbidden(p, singleRecord{partition: partition}, wire.TrimRequest{Partition: partition, Before: 1})
+		partition := c.partitions[topic]
+		forbidden(p, singleRecord{partition: partition}, trimOf(topic, 0, 1))
 		p.sendBatch(encoded(batch.CodecNone, "x").to(partition))
 		p.refused(wire.CodeForbidden)
 	}
 	require.Equal(t, []string{"record of mine"}, valuesOf(t, fetch(reader, mine), 0))
 	require.EqualValues(t, 1, writer.appendTo(mine, "v"))
-	cannotWrite(reader, mine)
+	cannotWrite(reader, "mine")
 	cannotRead(writer, mine)
 	for _, topic := range []string{"default", "theirs", wire.UsersTopic} {
 		partition := c.partitions[topic]
 		cannotRead(reader, partition)
-		cannotWrite(writer, partition)
-		forbidden(reader, wire.BarrierRequest{Partition: partition}, wire.OffsetForTimeRequest{Partition: partition}, wire.TopicsRequest{Names: []string{topic}})
+		cannotWrite(writer, topic)
+		forbidden(reader, wire.BarrierRequest{Partition: partition}, wire.OffsetForTimeRequest{Partition: partition}, callOf(api.LookUpTopics, api.TopicLookup{Names: []string{topic}}))
 	}
 	cannotRead(root, c.partitions[wire.UsersTopic])
-	cannotWrite(root, c.partitions[wire.UsersTopic])
+	cannotWrite(root, wire.UsersTopic)
 	requireCode(t, wire.CodeForbidden, fetch(reader, wire.WholeLog).Error)
-	forbidden(reader, wire.ReadRequest{}, wire.ProducerRequest{}, wire.SnapshotRequest{}, wire.ChainRequest{}, wire.TransferRequest{},
-		wire.ClaimBucketRequest{},
-		wire.RemoveRequest{Nodes: []uint16{1}}, wire.CallRequest{Operation: "cluster.raise-level", Argument: []byte(`{"level":1}`)}, wire.AddNodeRequest{Node: 2, Address: "127.0.0.1:1"},
-		wire.TopicChangeRequest{Changes: []wire.TopicChange{{Op: wire.TopicOp(catalog.Delete), Name: "mine"}}},
-		wire.UserChangeRequest{Op: wire.UserGrant, Name: "reader", Grant: wire.Grant{Right: wire.RightAdmin, Pattern: "*"}},
-		wire.UserChangeRequest{Op: wire.UserPassword, Name: "root", Credentials: scram.NewCredentials("mine now")})
-	require.Len(t, reader.topics(wire.TopicsRequest{}).Topics, 1)
+	forbidden(reader, wire.ReadRequest{}, wire.ProducerRequest{}, wire.SnapshotRequest{}, callOf(api.GetChain, api.GlobalOffset{}), callOf(api.Transfer, api.NodeID{}),
+		callOf(api.ClaimBucket, api.BucketClaim{}),
+		callOf(api.RemoveNodes, api.NodeIDs{Nodes: []uint16{1}}), callOf(api.RaiseLevel, api.FormatLevel{Level: 1}),
+		callOf(api.AddNode, api.NewNode{Node: 2, Address: "127.0.0.1:1"}),
+		callOf(api.ChangeTopics, api.TopicChanges{Changes: []api.TopicChange{{Op: api.DeleteTopic, Name: "mine"}}}),
+		callOf(api.GrantRight, api.UserGrant{User: "reader", Grant: api.Grant{Right: api.RightAdmin, Pattern: "*"}}),
+		callOf(api.SetPassword, api.Password{User: "root", Credentials: scram.NewCredentials("mine now")}))
+	require.Len(t, reader.topics(api.TopicLookup{}).Topics, 1)
 
 	// Changes apply to open connections, and to new topics.
 	later := root.create("mind", 1)[0]
 	require.Zero(t, writer.appendTo(later, "v"))
-	require.NoError(t, c.root.Revoke(t.Context(), "writer", wire.Grant{Right: wire.RightWrite, Pattern: "mi*"}))
-	cannotWrite(writer, later)
+	require.NoError(t, c.root.Revoke(t.Context(), "writer", api.Grant{Right: api.RightWrite, Pattern: "mi*"}))
+	c.partitions["mind"] = later
+	cannotWrite(writer, "mind")
 	require.NoError(t, connect(t, c.led.addr, c.as("reader")).SetPassword(t.Context(), "reader", "another one"))
 	require.NoError(t, c.root.DeleteUser(t.Context(), "writer"))
 	for _, p := range []*peer{reader, writer} {
-		p.send(wire.StatusRequest{})
+		p.send(callOf(api.GetStatus, api.None{}))
 		p.refused(wire.CodeUnauthenticated)
 	}
 }
@@ -427,7 +430,7 @@ func TestLoginOnNodeThatMissedFirstUser(t *testing.T) {
 	c.whole(c.leader().Status().EndOffset)
 	late := c.nodes[2]
 	late.stop()
-	require.NoError(t, connect(t, c.leader().addr, client.Options{User: wire.KeyUser(testSecret), Password: testSecret}).
+	require.NoError(t, connect(t, c.leader().addr, client.Options{User: api.KeyUser(testSecret), Password: testSecret}).
 		AddUser(t.Context(), "root", passwordOf("root")))
 	c.nodes[0].stop()
 	c.nodes[1].stop()
@@ -443,12 +446,12 @@ func TestChangeSecret(t *testing.T) {
 	t.Parallel()
 	const next = "the next secret of the running cluster"
 	c := startSecure(t, 3, false)
-	old := connect(t, c.led.addr, client.Options{User: wire.KeyUser(testSecret), Password: testSecret})
+	old := connect(t, c.led.addr, client.Options{User: api.KeyUser(testSecret), Password: testSecret})
 	for _, secrets := range [][]string{{testSecret, next}, {next, testSecret}, {next}} {
 		for _, n := range c.nodes {
 			writeFile(t, n.opts.SecretFile, strings.Join(secrets, "\n"))
 			c.eventually("the reload", func() error {
-				if got := n.Status().Security.Secrets; len(got) != len(secrets) || got[0] != wire.KeyUser(secrets[0]) {
+				if got := n.Status().Security.Secrets; len(got) != len(secrets) || got[0] != api.KeyUser(secrets[0]) {
 					return fmt.Errorf("secrets %v", got)
 				}
 				return nil

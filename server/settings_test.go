@@ -58,7 +58,7 @@ func TestRulesForRecords(t *testing.T) {
 	offset, err := p.Append(t.Context(), []byte{}, nil)
 	require.NoError(t, err)
 	require.Zero(t, offset)
-	require.EqualValues(t, 4, n.current.broker.RefusedBatches())
+	require.EqualValues(t, 4, n.current.broker.Usage(1).RefusedBatches)
 }
 
 func TestRefusalsAreLogged(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
@@ -118,7 +119,7 @@ func (in *instance) createAdmin(system *broker.Caller) error {
 	if users, err := system.AllUsers(); err != nil || len(users) > 0 {
 		return err
 	}
-	err := system.ChangeUsers(wire.UserChangeRequest{Op: wire.UserAdd, Name: setup.Admin, Credentials: scram.NewCredentials(setup.AdminPassword)})
+	err := system.ChangeUsers(auth.UserChange{Op: auth.UserAdd, Name: setup.Admin, Credentials: scram.NewCredentials(setup.AdminPassword)})
 	if err == nil {
 		return nil
 	}
@@ -139,13 +140,13 @@ func (in *instance) createTopics(system *broker.Caller) (err error) {
 		if _, exists := in.node.Catalog().Lookup(t.Name); exists {
 			continue
 		}
-		change := broker.Change{Op: wire.CreateTopic, Name: t.Name, Partitions: uint32(cmp.Or(t.Partitions, o.Server.DefaultPartitions))}
+		change := broker.Change{Op: api.CreateTopic, Name: t.Name, Partitions: uint32(cmp.Or(t.Partitions, o.Server.DefaultPartitions))}
 		for name, value := range t.Settings {
 			change.Settings = append(change.Settings, broker.SettingChange{Name: name, Value: value})
 		}
 		changes = append(changes, change)
 	}
-	for request := range slices.Chunk(changes, wire.MaxTopics) {
+	for request := range slices.Chunk(changes, api.MaxTopics) {
 		_ = system.ChangeTopics(request, false) // each change has the error, too
 		for _, change := range request {
 			if err == nil && change.Err != nil && !errors.Is(change.Err, fault.TopicExists) {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/authority"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/tests/harness"
@@ -158,7 +159,7 @@ func BenchmarkTLS(b *testing.B) {
 				if plain.whole(0); nodes > 1 {
 					plain = plain.leader()
 				}
-				require.NoError(b, secure.root.Grant(b.Context(), "writer", wire.Grant{Right: wire.RightWrite, Pattern: "default"}))
+				require.NoError(b, secure.root.Grant(b.Context(), "writer", api.Grant{Right: api.RightWrite, Pattern: "default"}))
 				var conns [2][]net.Conn
 				for range load.clients {
 					conns[0], conns[1] = append(conns[0], dial(b, plain.addr)), append(conns[1], secure.login(secure.led, "writer").c)

@@ -10,7 +10,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/conn"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/limit"
@@ -47,11 +49,11 @@ func TestLoginByToken(t *testing.T) {
 	users := follower.current.users
 	require.NoError(t, login.LoginToken(token))
 	require.False(t, login.Guest())
-	require.True(t, users.Authorize(ctx, &login.Identity).May(wire.RightRead, "mine"))
-	require.False(t, users.Authorize(ctx, &login.Identity).May(wire.RightRead, "theirs"))
+	require.True(t, users.Authorize(ctx, &login.Identity).May(api.RightRead, "mine"))
+	require.False(t, users.Authorize(ctx, &login.Identity).May(api.RightRead, "theirs"))
 	require.Zero(t, testing.AllocsPerRun(1000, func() { users.Authorize(ctx, &login.Identity) }))
 	caller := follower.current.broker.As(&login.Identity, new(limit.Meter))
-	require.ErrorIs(t, caller.ChangeUsers(wire.UserChangeRequest{Op: wire.UserCreateToken, Name: "reader"}), fault.ClusterForbidden)
+	require.ErrorIs(t, caller.ChangeUsers(auth.UserChange{Op: auth.UserCreateToken, Name: "reader"}), fault.ClusterForbidden)
 
 	require.NoError(t, c.root.RevokeToken(ctx, "reader", id))
 	requireCode(t, wire.CodeUnknownUser, c.root.RevokeToken(ctx, "reader", id))
@@ -66,7 +68,7 @@ func TestLoginByToken(t *testing.T) {
 
 	require.Len(t, c.logged(`"token created" user=reader token=`+id+" by=reader"), 1)
 	c.requireChange(`"token revoked" user=reader token=` + id)
-	require.Empty(t, c.logged(strings.TrimPrefix(token, wire.TokenPrefix)))
+	require.Empty(t, c.logged(strings.TrimPrefix(token, api.TokenPrefix)))
 }
 
 func TestTokenExpires(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/storage"
@@ -20,29 +21,26 @@ import (
 )
 
 // change changes topics, and returns the code of each error, or "" if there is none.
-func (p *peer) change(changes ...wire.TopicChange) (codes []string) {
+func (p *peer) change(changes ...api.TopicChange) (codes []string) {
 	p.t.Helper()
-	p.send(wire.TopicChangeRequest{Changes: changes})
+	p.send(callOf(api.ChangeTopics, api.TopicChanges{Changes: changes}))
 	f := p.frame()
-	require.Equal(p.t, wire.TypeTopicChangeResponse, f.Type, "%s", f.Payload)
-	m, err := wire.Parse[wire.TopicChangeResponse](f.Payload)
+	require.Equal(p.t, wire.TypeCallResponse, f.Type, "%s", f.Payload)
+	m, err := api.ChangeTopics.Result(f.Payload)
 	require.NoError(p.t, err)
-	for _, e := range m.Errors {
-		if e == nil {
-			codes = append(codes, "")
-		} else {
-			codes = append(codes, e.Code.String())
-		}
+	codes = make([]string, len(changes))
+	for _, e := range m.Refused {
+		codes[e.Index] = e.Code.String()
 	}
 	return codes
 }
 
-func (p *peer) topics(m wire.TopicsRequest) wire.TopicsResponse {
+func (p *peer) topics(m api.TopicLookup) api.FoundTopics {
 	p.t.Helper()
-	p.send(m)
+	p.send(callOf(api.LookUpTopics, m))
 	f := p.frame()
-	require.Equal(p.t, wire.TypeTopicsResponse, f.Type, "%s", f.Payload)
-	a, err := wire.Parse[wire.TopicsResponse](f.Payload)
+	require.Equal(p.t, wire.TypeCallResponse, f.Type, "%s", f.Payload)
+	a, err := api.LookUpTopics.Result(f.Payload)
 	require.NoError(p.t, err)
 	return a
 }
@@ -50,8 +48,8 @@ func (p *peer) topics(m wire.TopicsRequest) wire.TopicsResponse {
 // create creates a topic, and returns the numbers of its partitions.
 func (p *peer) create(name string, partitions uint32) (numbers []uint32) {
 	p.t.Helper()
-	require.Equal(p.t, []string{""}, p.change(wire.TopicChange{Op: wire.CreateTopic, Name: name, Partitions: partitions}))
-	for _, q := range p.topics(wire.TopicsRequest{Names: []string{name}}).Topics[0].Partitions {
+	require.Equal(p.t, []string{""}, p.change(api.TopicChange{Op: api.CreateTopic, Name: name, Partitions: partitions}))
+	for _, q := range p.topics(api.TopicLookup{Names: []string{name}}).Topics[0].Partitions {
 		numbers = append(numbers, q.Number)
 	}
 	require.Len(p.t, numbers, int(partitions))
@@ -88,21 +86,21 @@ func TestTopicChanges(t *testing.T) {
 	t.Parallel()
 	addr, s, _ := start(t, storage.Options{})
 	p := newPeer(t, addr)
-	create := func(name string, partitions uint32) wire.TopicChange {
-		return wire.TopicChange{Op: wire.CreateTopic, Name: name, Partitions: partitions}
+	create := func(name string, partitions uint32) api.TopicChange {
+		return api.TopicChange{Op: api.CreateTopic, Name: name, Partitions: partitions}
 	}
 	require.Equal(t, []string{"", "invalid_topic", "", "invalid_topic", "invalid_topic", "invalid_topic", "invalid_topic", "topic_exists"}, p.change(
 		create("orders", 2), create("with space", 1), create("a.b_c-D9", 1), create(strings.Repeat("x", 250), 1), create("..", 1),
 		create("none", 0), create("many", 10_001), create("default", 1)))
 	require.Equal(t, []string{"topic_exists", "unknown_topic", "invalid_topic", "unknown_topic", ""}, p.change(
-		create("orders", 2), wire.TopicChange{Op: wire.DeleteTopic, Name: "lost"}, wire.TopicChange{Op: wire.DeleteTopic, Name: "default"},
-		wire.TopicChange{Op: wire.GrowTopic, Name: "lost", Partitions: 3}, wire.TopicChange{Op: wire.DeleteTopic, Name: "a.b_c-D9"}))
-	require.Equal(t, []string{"invalid_topic"}, p.change(wire.TopicChange{Op: wire.GrowTopic, Name: "orders", Partitions: 1}))
-	require.Equal(t, []string{""}, p.change(wire.TopicChange{Op: wire.GrowTopic, Name: "orders", Partitions: 3}))
+		create("orders", 2), api.TopicChange{Op: api.DeleteTopic, Name: "lost"}, api.TopicChange{Op: api.DeleteTopic, Name: "default"},
+		api.TopicChange{Op: api.GrowTopic, Name: "lost", Partitions: 3}, api.TopicChange{Op: api.DeleteTopic, Name: "a.b_c-D9"}))
+	require.Equal(t, []string{"invalid_topic"}, p.change(api.TopicChange{Op: api.GrowTopic, Name: "orders", Partitions: 1}))
+	require.Equal(t, []string{""}, p.change(api.TopicChange{Op: api.GrowTopic, Name: "orders", Partitions: 3}))
 
 	p.appendTo(2, "v")
 	names := []string{"orders", "a.b_c-D9", "default", "orders"}
-	a := p.topics(wire.TopicsRequest{Usage: true, Names: names})
+	a := p.topics(api.TopicLookup{Usage: true, Names: names})
 	require.False(t, a.More)
 	require.Len(t, a.Topics, 4)
 	for i, name := range names {
@@ -111,15 +109,15 @@ func TestTopicChanges(t *testing.T) {
 	require.Len(t, a.Topics[0].Partitions, 3)
 	require.EqualValues(t, 1, a.Topics[0].Partitions[1].End+a.Topics[0].Partitions[0].End)
 	require.Empty(t, a.Topics[1].Partitions, "it was deleted")
-	require.Equal(t, []wire.TopicPartition{{}}, a.Topics[2].Partitions)
+	require.Equal(t, []api.TopicPartition{{}}, a.Topics[2].Partitions)
 
-	all := p.topics(wire.TopicsRequest{})
+	all := p.topics(api.TopicLookup{})
 	require.Equal(t, []string{"default", "orders"}, []string{all.Topics[0].Name, all.Topics[1].Name})
-	require.Equal(t, all.Topics[1:], p.topics(wire.TopicsRequest{After: "default"}).Topics)
-	require.Empty(t, p.topics(wire.TopicsRequest{After: "orders"}).Topics)
+	require.Equal(t, all.Topics[1:], p.topics(api.TopicLookup{After: "default"}).Topics)
+	require.Empty(t, p.topics(api.TopicLookup{After: "orders"}).Topics)
 
 	st := s.member.Status().Topics
-	require.Equal(t, wire.TopicsStatus{Count: 2, Partitions: 4, MaxPartitions: DefaultMaxPartitions, Busiest: st.Busiest}, st)
+	require.Equal(t, api.TopicsStatus{Count: 2, Partitions: 4, MaxPartitions: DefaultMaxPartitions, Busiest: st.Busiest}, st)
 	require.Len(t, st.Busiest, 1)
 	require.Equal(t, "orders", st.Busiest[0].Name)
 	require.EqualValues(t, 1, st.Busiest[0].Records)
@@ -129,7 +127,7 @@ func TestTopicChanges(t *testing.T) {
 // settings returns the settings of a topic that are not the default.
 func (p *peer) settings(name string) map[string]string {
 	p.t.Helper()
-	all := p.topics(wire.TopicsRequest{Usage: true, Names: []string{name}}).Topics[0].Settings
+	all := p.topics(api.TopicLookup{Usage: true, Names: []string{name}}).Topics[0].Settings
 	require.Len(p.t, all, 18)
 	own := map[string]string{}
 	for _, set := range all {
@@ -144,34 +142,34 @@ func TestSettings(t *testing.T) {
 	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	p := newPeer(t, addr)
-	set := func(op wire.TopicOp, name string, settings ...wire.SettingChange) wire.TopicChange {
-		ch := wire.TopicChange{Op: op, Name: name, Settings: settings}
-		if op == wire.CreateTopic {
+	set := func(op api.TopicOp, name string, settings ...api.SettingChange) api.TopicChange {
+		ch := api.TopicChange{Op: op, Name: name, Settings: settings}
+		if op == api.CreateTopic {
 			ch.Partitions = 2
 		}
 		return ch
 	}
-	day, compact := wire.SettingChange{Name: "retention.ms", Value: "86400000"}, wire.SettingChange{Name: "cleanup.policy", Value: "compact"}
+	day, compact := api.SettingChange{Name: "retention.ms", Value: "86400000"}, api.SettingChange{Name: "cleanup.policy", Value: "compact"}
 	require.Equal(t, []string{"invalid_topic", "", "invalid_topic", "", "unknown_topic"}, p.change(
-		set(wire.CreateTopic, "a", wire.SettingChange{Name: "retention", Value: "1"}), set(wire.CreateTopic, "b", day, compact),
-		set(wire.AlterTopic, "default", wire.SettingChange{Name: "retention.ms", Value: "1d"}), set(wire.CreateTopic, "c"),
-		set(wire.AlterTopic, "lost", day)), "the errors are those of the invalid changes")
+		set(api.CreateTopic, "a", api.SettingChange{Name: "retention", Value: "1"}), set(api.CreateTopic, "b", day, compact),
+		set(api.AlterTopic, "default", api.SettingChange{Name: "retention.ms", Value: "1d"}), set(api.CreateTopic, "c"),
+		set(api.AlterTopic, "lost", day)), "the errors are those of the invalid changes")
 	require.Equal(t, map[string]string{"retention.ms": "86400000", "cleanup.policy": "compact"}, p.settings("b"))
 	require.Empty(t, p.settings("c"))
-	require.Equal(t, []string{"invalid_topic"}, p.change(set(wire.AlterTopic, "c", wire.SettingChange{Name: "x"})), "no change is valid")
+	require.Equal(t, []string{"invalid_topic"}, p.change(set(api.AlterTopic, "c", api.SettingChange{Name: "x"})), "no change is valid")
 
-	require.Equal(t, []string{""}, p.change(set(wire.AlterTopic, "b", wire.SettingChange{Name: "cleanup.policy"}, wire.SettingChange{Name: "retention.bytes", Value: "5"})))
+	require.Equal(t, []string{""}, p.change(set(api.AlterTopic, "b", api.SettingChange{Name: "cleanup.policy"}, api.SettingChange{Name: "retention.bytes", Value: "5"})))
 	require.Equal(t, map[string]string{"retention.ms": "86400000", "retention.bytes": "5"}, p.settings("b"))
-	require.Empty(t, p.topics(wire.TopicsRequest{Names: []string{"b"}}).Topics[0].Settings, "only with usage")
-	require.Contains(t, p.topics(wire.TopicsRequest{Usage: true}).Topics[0].Settings, wire.Setting{Name: "cleanup.policy", Value: "delete"})
+	require.Empty(t, p.topics(api.TopicLookup{Names: []string{"b"}}).Topics[0].Settings, "only with usage")
+	require.Contains(t, p.topics(api.TopicLookup{Usage: true}).Topics[0].Settings, api.Setting{Name: "cleanup.policy", Value: "delete"})
 }
 
 // Topics without settings have the server's defaults.
 func TestDefaultSettings(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1, func(o *MemberOptions) { o.RetentionAge, o.RetentionBytes = time.Hour, 1<<30 })
-	all := c.leader().dial().topics(wire.TopicsRequest{Usage: true, Names: []string{"default"}}).Topics[0].Settings
-	require.Equal(t, []wire.Setting{{Name: "retention.ms", Value: "3600000"}, {Name: "retention.bytes", Value: "1073741824"}}, all[:2])
+	all := c.leader().dial().topics(api.TopicLookup{Usage: true, Names: []string{"default"}}).Topics[0].Settings
+	require.Equal(t, []api.Setting{{Name: "retention.ms", Value: "3600000"}, {Name: "retention.bytes", Value: "1073741824"}}, all[:2])
 	for _, o := range []MemberOptions{{Storage: storage.Options{RetentionBytes: 1}}, {RetentionAge: -1}} {
 		o.Listener, o.Dir = harness.Listen(t).(*net.TCPListener), t.TempDir()
 		_, err := StartMember(o)
@@ -185,7 +183,7 @@ func TestMaxMessageBytes(t *testing.T) {
 	addr, _, _ := start(t, storage.Options{})
 	p := newPeer(t, addr)
 	a := p.create("a", 1)[0]
-	require.Equal(t, []string{""}, p.change(wire.TopicChange{Op: wire.AlterTopic, Name: "a", Settings: []wire.SettingChange{{Name: "max.message.bytes", Value: "200"}}}))
+	require.Equal(t, []string{""}, p.change(api.TopicChange{Op: api.AlterTopic, Name: "a", Settings: []api.SettingChange{{Name: "max.message.bytes", Value: "200"}}}))
 	overhead := batch.FrameSize + batch.Size([]storage.Record{{Value: make([]byte, 100)}}, 1) - 100
 	fits := strings.Repeat("v", 200-overhead)
 
@@ -204,19 +202,19 @@ func TestManyTopics(t *testing.T) {
 	t.Parallel()
 	addr, _, _ := start(t, storage.Options{Sync: storage.SyncNever()})
 	p := newPeer(t, addr)
-	changes := make([]wire.TopicChange, 10_000)
+	changes := make([]api.TopicChange, 10_000)
 	for i := range changes {
-		changes[i] = wire.TopicChange{Op: wire.CreateTopic, Name: fmt.Sprintf("topic-%05d", i), Partitions: 1}
+		changes[i] = api.TopicChange{Op: api.CreateTopic, Name: fmt.Sprintf("topic-%05d", i), Partitions: 1}
 	}
 	codes := p.change(changes...)
 	require.Len(t, codes, len(changes))
 	require.NotContains(t, codes, "invalid_topic")
 	require.Equal(t, []string{"", "", "", ""}, p.change(
-		wire.TopicChange{Op: wire.CreateTopic, Name: "x1", Partitions: 10_000}, wire.TopicChange{Op: wire.CreateTopic, Name: "x2", Partitions: 10_000},
-		wire.TopicChange{Op: wire.CreateTopic, Name: "x3", Partitions: 10_000}, wire.TopicChange{Op: wire.CreateTopic, Name: "x4", Partitions: 10_000}))
+		api.TopicChange{Op: api.CreateTopic, Name: "x1", Partitions: 10_000}, api.TopicChange{Op: api.CreateTopic, Name: "x2", Partitions: 10_000},
+		api.TopicChange{Op: api.CreateTopic, Name: "x3", Partitions: 10_000}, api.TopicChange{Op: api.CreateTopic, Name: "x4", Partitions: 10_000}))
 	var got []string
 	for more, after := true, ""; more; {
-		a := p.topics(wire.TopicsRequest{After: after})
+		a := p.topics(api.TopicLookup{After: after})
 		for _, topic := range a.Topics {
 			got = append(got, topic.Name)
 		}
@@ -224,7 +222,7 @@ func TestManyTopics(t *testing.T) {
 	}
 	require.Len(t, got, 10_005)
 	for names := []string{"x1", "x2", "x3", "x4", "lost"}; len(names) > 0; {
-		a := p.topics(wire.TopicsRequest{Names: names})
+		a := p.topics(api.TopicLookup{Names: names})
 		require.Equal(t, len(a.Topics) < len(names), a.More)
 		for i, topic := range a.Topics {
 			require.Equal(t, names[i], topic.Name)
@@ -238,11 +236,11 @@ func TestMaxPartitions(t *testing.T) {
 	c := startCluster(t, 1, func(o *MemberOptions) { o.Server.MaxPartitions = 5 })
 	p := c.leader().dial()
 	p.create("a", 3)
-	p.send(wire.TopicChangeRequest{Changes: []wire.TopicChange{{Op: wire.CreateTopic, Name: "b", Partitions: 2}}})
-	m, err := wire.Parse[wire.TopicChangeResponse](p.frame().Payload)
+	p.send(callOf(api.ChangeTopics, api.TopicChanges{Changes: []api.TopicChange{{Op: api.CreateTopic, Name: "b", Partitions: 2}}}))
+	m, err := api.ChangeTopics.Result(p.frame().Payload)
 	require.NoError(t, err)
-	require.Equal(t, wire.CodeInvalidTopic, m.Errors[0].Code)
-	require.Contains(t, m.Errors[0].Message, "5")
+	require.Equal(t, wire.CodeInvalidTopic, m.Refused[0].Code)
+	require.Contains(t, m.Refused[0].Message, "5")
 	require.ErrorContains(t, (&Options{MaxPartitions: -1}).Validate(), "MaxPartitions")
 }
 
@@ -298,7 +296,7 @@ func TestPartitionErrors(t *testing.T) {
 	a := p.create("a", 1)[0]
 	p.appendTo(a, "v")
 	require.Equal(t, wire.CodeInvalidOffset, p.fetch(fetchOne{Partition: a, Offset: 2}).Error.Code)
-	require.Equal(t, []string{""}, p.change(wire.TopicChange{Op: wire.DeleteTopic, Name: "a"}))
+	require.Equal(t, []string{""}, p.change(api.TopicChange{Op: api.DeleteTopic, Name: "a"}))
 	for _, partition := range []uint32{a, 77} {
 		f := p.fetch(fetchOne{Partition: partition, MinBytes: 1, WaitMillis: 10_000})
 		require.Equal(t, wire.CodeUnknownTopic, f.Error.Code)
@@ -311,10 +309,6 @@ func TestPartitionErrors(t *testing.T) {
 			p.send(m)
 			require.Equal(t, "unknown topic or partition", p.refused(wire.CodeUnknownTopic), "people do not know the numbers of partitions")
 		}
-	}
-	for _, m := range []message{wire.TopicsRequest{Log: 2}, wire.TopicChangeRequest{Log: 2, Changes: make([]wire.TopicChange, 1)}} {
-		p.send(m)
-		p.refused(wire.CodeUnknownLog)
 	}
 	require.EqualValues(t, 0, p.append("the connection is still usable"))
 }
@@ -437,7 +431,7 @@ func TestFetchWaitsForPartitions(t *testing.T) {
 
 	// The topic is deleted while it is read.
 	p.send(fetchOne{Partition: a[1], MinBytes: 1, WaitMillis: 20_000})
-	require.Equal(t, []string{""}, q.change(wire.TopicChange{Op: wire.DeleteTopic, Name: "a"}))
+	require.Equal(t, []string{""}, q.change(api.TopicChange{Op: api.DeleteTopic, Name: "a"}))
 	require.Equal(t, wire.CodeUnknownTopic, p.fetched().Error.Code)
 
 	// A fetch of partition 0 waits across the first record of another partition.
@@ -524,19 +518,19 @@ func TestClusterTopics(t *testing.T) {
 	for _, node := range c.followers(led) {
 		q := node.dial()
 		q.hello()
-		q.send(wire.TopicChangeRequest{Changes: []wire.TopicChange{{Op: wire.DeleteTopic, Name: "a"}}})
+		q.send(callOf(api.ChangeTopics, api.TopicChanges{Changes: []api.TopicChange{{Op: api.DeleteTopic, Name: "a"}}}))
 		r := q.refusal()
 		require.Equal(t, wire.CodeNotLeader, r.Code)
 		require.Equal(t, led.addr, r.Leader)
 
 		q.send(wire.BarrierRequest{Partition: wire.WholeLog})
 		require.Equal(t, wire.TypeBarrierResponse, q.frame().Type)
-		topic := q.topics(wire.TopicsRequest{Usage: true, Names: []string{"a"}}).Topics[0]
-		require.Equal(t, []wire.TopicPartition{{Number: a[0]}, {Number: a[1], End: 1, Bytes: topic.Partitions[1].Bytes}}, topic.Partitions)
+		topic := q.topics(api.TopicLookup{Usage: true, Names: []string{"a"}}).Topics[0]
+		require.Equal(t, []api.TopicPartition{{Number: a[0]}, {Number: a[1], End: 1, Bytes: topic.Partitions[1].Bytes}}, topic.Partitions)
 		require.Equal(t, []string{"v"}, valuesOf(t, q.fetch(fetchOne{Partition: a[1], MinBytes: 1, WaitMillis: 10_000}), 0))
 		require.Equal(t, 3, node.Status().Topics.Partitions)
 	}
-	require.Equal(t, []string{""}, p.change(wire.TopicChange{Op: wire.DeleteTopic, Name: "a"}))
+	require.Equal(t, []string{""}, p.change(api.TopicChange{Op: api.DeleteTopic, Name: "a"}))
 }
 
 // Answers are in the order of the requests, also if they concern different partitions, and some are refused.
@@ -601,7 +595,7 @@ func TestIncompleteCatalog(t *testing.T) {
 	p := newPeer(t, l.Addr().String())
 	p.append("v")
 	for _, m := range []message{
-		wire.TopicsRequest{}, wire.TopicsRequest{Names: []string{"a"}}, wire.BarrierRequest{Partition: 1},
+		callOf(api.LookUpTopics, api.TopicLookup{}), callOf(api.LookUpTopics, api.TopicLookup{Names: []string{"a"}}), wire.BarrierRequest{Partition: 1},
 		wire.OffsetForTimeRequest{Partition: 1}, wire.ReadRequest{},
 	} {
 		p.send(m)
@@ -611,15 +605,19 @@ func TestIncompleteCatalog(t *testing.T) {
 	require.Len(t, valuesOf(t, p.fetch(fetchOne{Partition: wire.WholeLog}), 0), 1)
 }
 
+func trimOf(topic string, partition int32, before uint64) message {
+	return callOf(api.TrimPartition, api.Trim{TopicName: api.TopicName{Topic: topic}, Partition: partition, Before: before})
+}
+
 // trim removes the records of a partition before an offset, and returns its first offset.
-func (p *peer) trim(partition uint32, before uint64) uint64 {
+func (p *peer) trim(topic string, partition int32, before uint64) uint64 {
 	p.t.Helper()
-	p.send(wire.TrimRequest{Partition: partition, Before: before})
+	p.send(trimOf(topic, partition, before))
 	f := p.frame()
-	require.Equal(p.t, wire.TypeTrimResponse, f.Type, "%s", f.Payload)
-	m, err := wire.Parse[wire.TrimResponse](f.Payload)
+	require.Equal(p.t, wire.TypeCallResponse, f.Type, "%s", f.Payload)
+	m, err := api.TrimPartition.Result(f.Payload)
 	require.NoError(p.t, err)
-	return m.First
+	return m.Start
 }
 
 // Readers do not see trimmed records, although they are still on the disk.
@@ -635,12 +633,14 @@ func TestTrim(t *testing.T) {
 	p.appendTo(a, "3")
 	p.append("with a table")
 
-	require.EqualValues(t, 2, p.trim(a, 2), "within a batch")
-	require.EqualValues(t, 2, p.trim(a, 1), "the first offset never decreases")
-	require.EqualValues(t, 3, p.trim(0, 3))
-	p.send(wire.TrimRequest{Partition: a, Before: 5})
+	require.EqualValues(t, 2, p.trim("a", 1, 2), "within a batch")
+	require.EqualValues(t, 2, p.trim("a", 1, 1), "the first offset never decreases")
+	require.EqualValues(t, 3, p.trim("default", 0, 3))
+	p.send(trimOf("a", 1, 5))
 	p.refused(wire.CodeInvalidOffset)
-	p.send(wire.TrimRequest{Partition: 99})
+	p.send(callOf(api.TrimPartition, api.Trim{TopicName: api.TopicName{Topic: "a"}, Partition: 1, Before: 3, Number: new(a + 1)}))
+	require.Contains(t, p.refused(wire.CodeUnknownTopic), "created again")
+	p.send(trimOf("a", 99, 0))
 	p.refused(wire.CodeUnknownTopic)
 	for partition, first := range map[uint32]uint64{0: 3, a: 2} {
 		p.send(wire.PartitionReadRequest{Partition: partition, Offset: first - 1})
@@ -656,8 +656,8 @@ func TestTrim(t *testing.T) {
 	require.Equal(t, []string{"2", "3"}, valuesOf(t, p.fetch(fetchOne{Partition: a, Offset: 2, MaxBytes: 1000}), 2))
 	require.Equal(t, []string{"plain", "plain", "with a table"}, valuesOf(t, p.fetch(fetchOne{Offset: 3, MaxBytes: 1000}), 3))
 
-	require.EqualValues(t, 4, p.trim(a, 4), "all records")
-	usage := p.topics(wire.TopicsRequest{Usage: true, Names: []string{"a"}}).Topics[0].Partitions[1]
+	require.EqualValues(t, 4, p.trim("a", 1, 4), "all records")
+	usage := p.topics(api.TopicLookup{Usage: true, Names: []string{"a"}}).Topics[0].Partitions[1]
 	require.Equal(t, []uint64{4, 4}, []uint64{usage.First, usage.End})
 	p.send(wire.PartitionReadRequest{Partition: a, Offset: 3})
 	require.Contains(t, p.refused(wire.CodeInvalidOffset), "offset 3")

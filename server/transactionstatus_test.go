@@ -15,7 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
 )
@@ -34,7 +34,7 @@ func beginWithRecords(t *testing.T, producer *kgo.Client, topic string, n int) {
 func TestStatusOfTransactions(t *testing.T) {
 	t.Parallel()
 	ctx, c := t.Context(), startSecure(t, 1, false)
-	require.NoError(t, c.root.Grant(ctx, "writer", wire.Grant{Right: wire.RightWrite, Pattern: "transaction:hidden-*"}))
+	require.NoError(t, c.root.Grant(ctx, "writer", api.Grant{Right: api.RightWrite, Pattern: "transaction:hidden-*"}))
 	producer := c.kafka("writer", kgo.TransactionalID("hidden-1"))
 	for _, how := range []kgo.TransactionEndTry{kgo.TryCommit, kgo.TryCommit, kgo.TryAbort} {
 		beginWithRecords(t, producer, "mine", 1)
@@ -46,9 +46,9 @@ func TestStatusOfTransactions(t *testing.T) {
 		require.NoError(t, err)
 		got := st.Transactions
 		require.NotNil(t, got.Oldest)
-		require.Equal(t, wire.TransactionsStatus{
+		require.Equal(t, api.TransactionsStatus{
 			IDs: 1, Open: 1, MemoryBytes: got.MemoryBytes, Commits: 2, Aborts: 1, AbortedRanges: 1, MaxAbortedRanges: catalog.MaxAborted,
-			Oldest: &wire.OpenTransaction{ID: id, AgeSeconds: got.Oldest.AgeSeconds, TimeoutSeconds: 40, Partitions: 1},
+			Oldest: &api.OpenTransaction{ID: id, AgeSeconds: got.Oldest.AgeSeconds, TimeoutSeconds: 40, Partitions: 1},
 		}, got, user)
 	}
 	for path, want := range map[string]string{"/v1/cluster": `"open":1`, "/metrics": "zue_open_transactions 1\n"} {

@@ -26,20 +26,15 @@ func (a *app) canStop(ctx context.Context, s server, node uint16) error {
 	if err != nil {
 		return err
 	}
-	reasons, answer := sv.Obstacles(node), "no"
-	can := len(reasons) == 0
-	if can {
-		reasons, answer = []string{sv.Remaining(node)}, "yes"
+	verdict, answer := sv.CanStop(node), "no" // unlike api.CanStop, this also has an answer while no node leads
+	if verdict.CanStop {
+		answer = "yes"
 	}
-	for i := range reasons {
-		reasons[i] = printable(reasons[i])
+	for i, reason := range verdict.Reasons {
+		verdict.Reasons[i] = printable(reason)
 	}
-	err = a.print(fmt.Sprintf("%s: %s\n", answer, strings.Join(reasons, "; ")), struct {
-		Node    uint16   `json:"node"`
-		CanStop bool     `json:"can_stop"`
-		Reasons []string `json:"reasons"`
-	}{node, can, reasons})
-	if err == nil && !can {
+	err = a.print(fmt.Sprintf("%s: %s\n", answer, strings.Join(verdict.Reasons, "; ")), verdict)
+	if err == nil && !verdict.CanStop {
 		return program.ErrReported
 	}
 	return err

@@ -13,6 +13,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/health"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/tests/harness"
@@ -47,17 +48,17 @@ func fill(t *testing.T, c *wiretest.Cluster, records int) {
 // forge makes node 2 return other chains from the entry with an offset on, as if its log differed.
 func forge(t *testing.T, c *wiretest.Cluster, direct *client.Client, offset uint64) {
 	c.Hook(func(node int, f wire.Frame) *wiretest.Action {
-		if node != 2 || f.Type != wire.TypeChainRequest {
+		if node != 2 || !wiretest.Calls(f, api.GetChain) {
 			return nil
 		}
-		request, err := wire.Parse[wire.ChainRequest](f.Payload)
+		request, err := wiretest.Argument[api.GlobalOffset](f)
 		require.NoError(t, err)
 		at, err := direct.Chain(t.Context(), request.Offset)
 		require.NoError(t, err)
 		if at.Next > offset {
 			at.Chain++
 		}
-		return &wiretest.Action{Reply: wire.ChainResponse(at).AppendTo(nil)}
+		return wiretest.Result(at)
 	})
 }
 
@@ -100,7 +101,7 @@ func TestHintNamesUnreachableLeader(t *testing.T) {
 		c, refused := wiretest.StartCluster(t, 1), false
 		c.Hook(func(_ int, f wire.Frame) *wiretest.Action {
 			switch {
-			case f.Type == wire.TypeHelloRequest || f.Type == wire.TypeStatusRequest:
+			case f.Type == wire.TypeHelloRequest || wiretest.Calls(f, api.GetStatus):
 				return nil
 			case refused:
 				return &wiretest.Action{Ignore: true}
@@ -145,17 +146,17 @@ func TestNodeThatIsDown(t *testing.T) {
 func fixed(change func(sv *survey)) *survey {
 	sv := &survey{}
 	for node := uint16(1); node <= 3; node++ {
-		st := &wire.Status{
+		st := &api.Status{
 			Role: "follower", Version: "0.2.0", FormatLevel: 1, MaxFormatLevel: 1, FirstOffset: uint64(node) * 100, CommittedOffset: 5000, EndOffset: 5000,
 			LiveBytes: 9000, DeadBytes: 700,
-			Cluster: &wire.ClusterStatus{ID: "00000000000000c1", Node: node, Term: 7, Leader: 1, Quorum: 2, Voters: []uint16{1, 2, 3}},
+			Cluster: &api.ClusterStatus{ID: "00000000000000c1", Node: node, Term: 7, Leader: 1, Quorum: 2, Voters: []uint16{1, 2, 3}},
 		}
 		sv.Nodes = append(sv.Nodes, health.Node{ID: node, Address: fmt.Sprintf("10.0.0.%d:9001", node), Status: st})
 	}
 	sv.Leader = sv.Nodes[0].Status
-	sv.Leader.Role = wire.RoleLeader
+	sv.Leader.Role = api.RoleLeader
 	for node := uint16(2); node <= 3; node++ {
-		sv.Leader.Cluster.Replicas = append(sv.Leader.Cluster.Replicas, wire.ReplicaStatus{
+		sv.Leader.Cluster.Replicas = append(sv.Leader.Cluster.Replicas, api.ReplicaStatus{
 			Node: node, Kind: "voter", InSync: true, Lag: new(uint64), LastContactMillis: 120 * int64(node)})
 	}
 	if change != nil {
@@ -188,7 +189,7 @@ node 1 has 8.8 KiB live, 700 B removed but still on disk
 
 	sv = fixed(func(sv *survey) {
 		down(sv, 3)
-		sv.Leader.Cluster.Replicas[1] = wire.ReplicaStatus{Node: 3, LastContactMillis: 61_500}
+		sv.Leader.Cluster.Replicas[1] = api.ReplicaStatus{Node: 3, LastContactMillis: 61_500}
 		sv.Leader.Warnings = []string{"its disk is slow\x1b[2J", "no syncs"}
 		sv.Nodes[1].Status.Warnings = []string{"no syncs"}
 		sv.Nodes[1].Status.Failed = "disk full"
@@ -253,7 +254,7 @@ func TestStatusOfACluster(t *testing.T) {
 		Nodes    []struct {
 			Node    int
 			Address string
-			Status  *wire.Status
+			Status  *api.Status
 			Error   string
 		}
 	}
@@ -272,7 +273,7 @@ func TestStatusOfACluster(t *testing.T) {
 func TestStatusOfNodesWithOtherConfigurations(t *testing.T) {
 	t.Parallel()
 	c := wiretest.StartCluster(t, 4)
-	c.ChangeStatus(func(node int, s *wire.Status) {
+	c.ChangeStatus(func(node int, s *api.Status) {
 		switch s.Cluster.Voters = []uint16{1, 2, 3, 4, 5}; node {
 		case 1:
 			s.Cluster.Nodes = s.Cluster.Nodes[:2]
@@ -302,7 +303,7 @@ func TestStatusCheckStandalone(t *testing.T) {
 
 func TestCanStopForEachReason(t *testing.T) {
 	t.Parallel()
-	replica := func(sv *survey, node uint16) *wire.ReplicaStatus { return sv.Replica(node) }
+	replica := func(sv *survey, node uint16) *api.ReplicaStatus { return sv.Replica(node) }
 	for _, c := range []struct {
 		name   string
 		node   uint16
@@ -316,7 +317,7 @@ func TestCanStopForEachReason(t *testing.T) {
 			for _, n := range sv.Nodes {
 				n.Status.Cluster.Voters = []uint16{1, 2}
 			}
-			sv.Nodes[2].Status.Role = wire.RoleRemoved
+			sv.Nodes[2].Status.Role = api.RoleRemoved
 		}, nil},
 		{"an unknown node", 9, nil, []string{"node 9 is not in this cluster"}},
 		{"another node is down", 2, func(sv *survey) { down(sv, 3); replica(sv, 3).InSync = false }, []string{
@@ -335,13 +336,13 @@ func TestCanStopForEachReason(t *testing.T) {
 		{"another cluster", 2, func(sv *survey) { sv.Nodes[2].Status.Cluster.ID = "c2" }, []string{"node 3 belongs to another cluster, c2: check its data directory"}},
 		{"a fourth node is a learner", 2, func(sv *survey) {
 			learner := *sv.Nodes[2].Status
-			learner.Role = wire.RoleJoining
+			learner.Role = api.RoleJoining
 			sv.Nodes = append(sv.Nodes, health.Node{ID: 4, Status: &learner})
 			sv.Leader.Cluster.Learners = []uint16{4}
 		}, nil},
 		{"another node has restarted, and the leader has not noticed", 2, func(sv *survey) { sv.Nodes[2].Status.Cluster.Leader = 0 }, []string{
 			"node 3 has not heard from the leader"}},
-		{"another node joins", 2, func(sv *survey) { sv.Nodes[2].Status.Role = wire.RoleJoining }, []string{"node 3 is still joining"}},
+		{"another node joins", 2, func(sv *survey) { sv.Nodes[2].Status.Role = api.RoleJoining }, []string{"node 3 is still joining"}},
 		{"another node has failed", 2, func(sv *survey) { sv.Nodes[2].Status.Failed = "disk" }, []string{"node 3 refuses appends (disk): correct the cause and restart it"}},
 		{"no leader", 2, func(sv *survey) { sv.Leader = nil }, []string{"no node leads"}},
 		{"the leader has not heard from another node", 2, func(sv *survey) { sv.Leader.Cluster.Replicas = sv.Leader.Cluster.Replicas[:1] }, []string{
@@ -363,7 +364,7 @@ func TestCanStopCommand(t *testing.T) {
 	require.Equal(t, ok("yes: without node 2, 2 of 3 voters are in sync, and appends need 2\n"), at(t, c.Nodes[1], "cluster can-stop", "2"))
 	require.Equal(t, ok("yes: without node 1, 2 of 3 voters are in sync, and appends need 2; it leads, and hands over to another node when you stop it\n"),
 		at(t, c.Nodes[1], "cluster can-stop", "1"))
-	c.ChangeStatus(func(node int, s *wire.Status) { s.Cluster.Changing = node == 3 })
+	c.ChangeStatus(func(node int, s *api.Status) { s.Cluster.Changing = node == 3 })
 	require.Equal(t, result{code: exitFailed, stdout: "no: node 3 has not completed a change of the membership\n"}, at(t, c.Nodes[1], "cluster can-stop", "2"))
 	require.Equal(t, result{code: exitFailed, stdout: `{"node":2,"can_stop":false,"reasons":["node 3 has not completed a change of the membership"]}` + "\n"},
 		at(t, c.Nodes[1], "cluster can-stop", "2 --json"))
@@ -387,8 +388,8 @@ func TestChangesOfAClusterCommands(t *testing.T) {
 		"hint: \"zue-client status\" shows the nodes, and \"zue-client doctor\" their problems\n"}, got)
 
 	c.Hook(func(_ int, f wire.Frame) *wiretest.Action { // node 2 never becomes the leader
-		if f.Type == wire.TypeTransferRequest {
-			return &wiretest.Action{Reply: wire.TransferResponse{Node: 2}.AppendTo(nil)}
+		if wiretest.Calls(f, api.Transfer) {
+			return wiretest.Result(api.NodeID{Node: 2})
 		}
 		return nil
 	})
@@ -440,10 +441,10 @@ func TestVerifyChoosesOffsets(t *testing.T) {
 	t.Parallel()
 	c := wiretest.StartCluster(t, 4)
 	fill(t, c, 100)
-	c.ChangeStatus(func(node int, s *wire.Status) {
+	c.ChangeStatus(func(node int, s *api.Status) {
 		s.FirstOffset, s.CommittedOffset = uint64(node)*10, 90-uint64(node)
 		if node == 4 {
-			s.Role = wire.RoleJoining
+			s.Role = api.RoleJoining
 		}
 	})
 	got := at(t, c.Nodes[0], "cluster verify", "")
@@ -452,7 +453,7 @@ func TestVerifyChoosesOffsets(t *testing.T) {
 
 	asked := 0
 	c.Hook(func(node int, f wire.Frame) *wiretest.Action { // as if retention had removed the offset
-		if f.Type == wire.TypeChainRequest {
+		if wiretest.Calls(f, api.GetChain) {
 			if asked++; asked == 1 {
 				return wiretest.Refuse(wire.CodeInvalidOffset, "before the first")
 			}

@@ -11,6 +11,7 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -93,7 +94,7 @@ func (c *consumer) addTopic(ctx context.Context, src *source, name string) error
 	defer cancel()
 	topic, err := c.client.Topic(ctx, name)
 	if err != nil {
-		return needsRight(wire.RightRead, err)
+		return needsRight(api.RightRead, err)
 	}
 	usage, err := topic.Usage(ctx)
 	if err != nil {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/tests/harness"
 	"github.com/zue-log/zue/tests/wiretest"
@@ -54,7 +55,7 @@ func TestServerTextIsMadePrintable(t *testing.T) {
 	t.Parallel()
 	text := "\x1b[2J\x1b]0;owned\x07\nstored: lines 1 to 5\r\x00\u009b\u202e\u2028ä\""
 	s := wiretest.Start(t, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
-		if f.Type == wire.TypeTopicsRequest {
+		if wiretest.Calls(f, api.LookUpTopics) {
 			return nil
 		}
 		if n == 1 {

@@ -17,7 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/zuetest"
 	"github.com/zue-log/zue/tests/harness"
 )
@@ -237,8 +237,8 @@ func TestGroupResetReadsItsInputFirst(t *testing.T) {
 func TestGroupsWithFewRights(t *testing.T) {
 	const password = "a password"
 	c := zuetest.Start(t, zuetest.Topic("open", 1), zuetest.Topic("closed", 1), zuetest.User("root", password),
-		zuetest.User("ann", password, wire.Grant{Right: wire.RightRead, Pattern: "open"}, wire.Grant{Right: wire.RightDescribe, Pattern: "closed"},
-			wire.Grant{Right: wire.RightDescribe, Pattern: "group:reserved", ACL: true}))
+		zuetest.User("ann", password, api.Grant{Right: api.RightRead, Pattern: "open"}, api.Grant{Right: api.RightDescribe, Pattern: "closed"},
+			api.Grant{Right: api.RightDescribe, Pattern: "group:reserved", ACL: true}))
 	file := filepath.Join(t.TempDir(), "password")
 	require.NoError(t, os.WriteFile(file, []byte(password), 0o600))
 	t.Setenv("ZUE_PASSWORD_FILE", file)

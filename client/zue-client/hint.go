@@ -16,6 +16,7 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/backup"
 	"github.com/zue-log/zue/internal/health"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -141,7 +142,7 @@ func maybeHint(err error) string {
 }
 
 // needsRight names the right that a command needs. The server's refusal names only the right describe, which would not suffice.
-func needsRight(right wire.Right, err error) error {
+func needsRight(right api.Right, err error) error {
 	if isCode(err, wire.CodeForbidden) {
 		return fmt.Errorf("this command needs the right %s: %w", right, err)
 	}

@@ -23,7 +23,7 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/progress"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 )
 
 // login says how the program encrypts its connections and logs in. No flag takes a password, because other users of the
@@ -69,7 +69,7 @@ func (l *login) read(ctx context.Context, p profile) (err error) {
 	switch l.user = p.User; {
 	case p.KeyFile != "":
 		l.password, err = program.FirstLine(p.KeyFile, " \t\r\n")
-		l.user = wire.KeyUser(l.password)
+		l.user = api.KeyUser(l.password)
 	case p.PasswordFile != "":
 		l.password, err = program.FirstLine(p.PasswordFile, "\r\n")
 	case p.User != "":

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,6 +14,7 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -92,52 +92,25 @@ func (a *app) look(ctx context.Context, s *server) (*survey, error) {
 	return sv, nil
 }
 
-// listed returns the address that the leader has for a node, which is empty if the leader is a single server. It
-// returns false if the leader does not know the node.
-func (sv *survey) listed(node uint16) (address string, known bool) {
-	for _, n := range sv.Leader.Cluster.Nodes {
-		if n.Node == node {
-			return n.Listed, true
-		}
-	}
-	return "", false
-}
-
 // join adds a node, and waits until it has all records.
 func (a *app) join(ctx context.Context, s server, n newcomer, replace, force bool) error {
 	sv, err := a.look(ctx, &s)
 	if err != nil {
 		return err
 	}
-	if sv.Leader != nil {
-		switch address, known := sv.listed(n.node); {
-		case !replace && known && address != n.address:
-			return fmt.Errorf("node %d is in the cluster already, at %s: choose another number, or use \"cluster replace\" if that machine is gone",
-				n.node, cmp.Or(address, sv.Node(n.node).Address))
-		case replace && !known && !sv.IsMember(n.node):
-			return fmt.Errorf("node %d is not in the cluster: use \"cluster add\" for a new node", n.node)
-		}
-	}
 	st, err := a.checkNewcomer(ctx, sv, n)
 	if err != nil {
 		return err
 	}
-	if old := sv.Node(n.node); old != nil && old.Address != n.address && old.Status != nil && old.Status.Cluster.Incarnation != st.Cluster.Incarnation {
-		return fmt.Errorf("node %d still runs at %s: stop it first. To have all copies at any time, add the new machine with another number instead, and remove node %d afterwards",
-			n.node, old.Address, n.node)
-	}
-	grows := !replace && sv.Node(n.node) == nil // a repeated command only waits
-	if risks := sv.BootstrapRisks(); grows && !force && len(risks) > 0 {
-		return fmt.Errorf("node %d was not added, because %s. To add it anyway, pass --force", n.node, strings.Join(risks, "; "))
-	}
+	request := api.NewNode{Node: n.node, Address: n.address, Replace: replace, Incarnation: st.Cluster.Incarnation, Force: force}
 	w := &waiter{patience: a.timeout}
 	for {
 		reason := "no node leads"
 		if err != nil {
 			reason = err.Error()
 		} else if sv.Leader != nil {
-			if address, _ := sv.listed(n.node); address != n.address {
-				err := a.withClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error { return c.AddNode(ctx, n.node, n.address) })
+			if address, _ := sv.Listed(n.node); address != n.address {
+				err := a.withClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error { return c.AddNode(ctx, request) })
 				if err != nil {
 					return err
 				}
@@ -184,9 +157,9 @@ func (a *app) checkNewcomer(ctx context.Context, sv *survey, n newcomer) (*clien
 		return nil, fmt.Errorf("no server answers at %s: start it there with %s; it accepts connections from other machines only with --listen: %w", n.address, start, err)
 	case err != nil:
 		return nil, err
-	case st.Role == wire.RoleAlone && st.Cluster.ID != id:
+	case st.Role == api.RoleAlone && st.Cluster.ID != id:
 		return nil, fmt.Errorf("the server at %s is a single server with another log: stop it, move its data directory away, and start it with %s", n.address, start)
-	case st.Role != wire.RoleWaiting && st.Cluster.ID != id:
+	case st.Role != api.RoleWaiting && st.Cluster.ID != id:
 		return nil, fmt.Errorf("the server at %s belongs to another cluster, %s: stop it, move its data directory away, and start it with %s", n.address, st.Cluster.ID, start)
 	case st.Cluster.Node != n.node:
 		return nil, fmt.Errorf("the server at %s is node %d: check the address, or start it with %s", n.address, st.Cluster.Node, start)
@@ -204,7 +177,7 @@ type joinProgress struct {
 // progress returns how far a node has joined. There must be a leader.
 func (sv *survey) progress(n newcomer) joinProgress {
 	view, c := sv.Node(n.node), sv.Leader.Cluster
-	switch listed, _ := sv.listed(n.node); {
+	switch listed, _ := sv.Listed(n.node); {
 	case view == nil || listed != n.address:
 		return joinProgress{state: "the leader has not added it yet"}
 	case view.Err != nil:
@@ -222,7 +195,7 @@ func (sv *survey) progress(n newcomer) joinProgress {
 			continue
 		}
 		if r.Kind == "voter" {
-			alone := len(slices.DeleteFunc(slices.Clone(c.Replicas), func(o wire.ReplicaStatus) bool { return o.Node != n.node })) == 1
+			alone := len(slices.DeleteFunc(slices.Clone(c.Replicas), func(o api.ReplicaStatus) bool { return o.Node != n.node })) == 1
 			return joinProgress{voter: alone && !c.Changing, state: "the membership is changing"}
 		}
 		if r.InSync && c.Changing { // the leader may be promoting it
@@ -243,7 +216,7 @@ func (sv *survey) progress(n newcomer) joinProgress {
 }
 
 // troubleBetween returns why a node cannot connect to another one, or "".
-func troubleBetween(from *wire.ClusterStatus, to uint16) string {
+func troubleBetween(from *api.ClusterStatus, to uint16) string {
 	for _, n := range from.Nodes {
 		if n.Node == to && !n.Connected {
 			return strings.ReplaceAll(n.Trouble, "this node", fmt.Sprintf("node %d", from.Node))
@@ -310,7 +283,7 @@ afterwards. A node that is only down for a while can stay. If remove fails, run 
 // present returns which of these nodes are in the leader's cluster.
 func (sv *survey) present(nodes []uint16) (in []uint16) {
 	for _, n := range nodes {
-		if _, known := sv.listed(n); known || sv.IsMember(n) {
+		if _, known := sv.Listed(n); known || sv.IsMember(n) {
 			in = append(in, n)
 		}
 	}
@@ -333,9 +306,6 @@ func (a *app) remove(ctx context.Context, s server, nodes []uint16) error {
 			left = sv.present(nodes)
 			if len(left) == 0 && !sv.Leader.Cluster.Changing {
 				return a.printRemoved(nodes, requested)
-			}
-			if reason := sv.OnlyAccessToBucket(left...); reason != "" && !requested {
-				return fmt.Errorf("no node was removed, because %s", reason)
 			}
 			if len(left) > 0 && !sv.Leader.Cluster.Changing {
 				err := a.withClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error { return c.Remove(ctx, left...) })

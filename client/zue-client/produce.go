@@ -18,6 +18,7 @@ import (
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/recordtext"
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -146,7 +147,7 @@ func (a *app) produce(ctx context.Context, s server, name string, o produceOptio
 	limited := a.limit(ctx)
 	topic, err := c.Topic(limited, name)
 	if err != nil {
-		return needsRight(wire.RightWrite, err)
+		return needsRight(api.RightWrite, err)
 	}
 	only, err := o.onlyPartition(topic)
 	if err != nil {

@@ -15,7 +15,7 @@ import (
 	"github.com/zue-log/zue/internal/health"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/units"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 )
 
 func (a *app) statusCommand() *cobra.Command {
@@ -92,7 +92,7 @@ func (a *app) statusText(st client.Status) []byte {
 }
 
 // addBucket adds the state of the continuous backup, if the server has one.
-func addBucket(t *table, b *wire.BucketStatus) {
+func addBucket(t *table, b *api.BucketStatus) {
 	if b == nil {
 		return
 	}
@@ -117,7 +117,7 @@ func addBucket(t *table, b *wire.BucketStatus) {
 }
 
 // addTier adds the state of the tiered topics, if there are any.
-func addTier(t *table, st *wire.TierStatus) {
+func addTier(t *table, st *api.TierStatus) {
 	if st.Objects > 0 || st.BacklogBytes > 0 {
 		t.add("tiered: %s in %s; %s wait for an upload; lag %s", units.Size(st.Bytes), units.Count(st.Objects, "object"),
 			units.Size(st.BacklogBytes), units.Duration(time.Duration(st.LagSeconds)*time.Second))
@@ -134,7 +134,7 @@ func addTier(t *table, st *wire.TierStatus) {
 }
 
 // addTransactions adds a line if a transaction is open.
-func addTransactions(t *table, st *wire.TransactionsStatus) {
+func addTransactions(t *table, st *api.TransactionsStatus) {
 	if st.Oldest == nil {
 		return
 	}
@@ -146,7 +146,7 @@ func addTransactions(t *table, st *wire.TransactionsStatus) {
 }
 
 // addTopics adds the busiest topics, unless there is only the default one.
-func addTopics(t *table, topics *wire.TopicsStatus) {
+func addTopics(t *table, topics *api.TopicsStatus) {
 	if topics.Count <= 1 {
 		return
 	}
@@ -207,7 +207,7 @@ func (sv *survey) text(warnings []string) []byte {
 }
 
 // anyStatus returns the status of the leader or, without one, of the first node that has answered.
-func (sv *survey) anyStatus() *wire.Status {
+func (sv *survey) anyStatus() *api.Status {
 	st := sv.Leader
 	for i := 0; st == nil && i < len(sv.Nodes); i++ {
 		st = sv.Nodes[i].Status

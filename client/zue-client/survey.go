@@ -11,6 +11,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/health"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -28,7 +29,7 @@ var errNoCluster = errors.New("this server is not part of a cluster")
 // errNoCluster and the status of s.
 func (a *app) survey(ctx context.Context, s server) (*survey, client.Status, error) {
 	sv, asked, err := a.surveyAny(ctx, s)
-	if err == nil && asked.Role == wire.RoleAlone {
+	if err == nil && asked.Role == api.RoleAlone {
 		return nil, asked, fmt.Errorf("%s: %w", asked.Address, errNoCluster)
 	}
 	return sv, asked, err
@@ -95,7 +96,7 @@ func (a *app) ask(ctx context.Context, n *health.Node, cluster string) error {
 		return err
 	case st.Cluster.Node != n.ID:
 		return fmt.Errorf("%s is node %d", n.Address, st.Cluster.Node)
-	case st.Role == wire.RoleAlone && st.Cluster.ID != cluster:
+	case st.Role == api.RoleAlone && st.Cluster.ID != cluster:
 		return fmt.Errorf("%s: %w", n.Address, errNoCluster)
 	}
 	setStatus(n, st)

@@ -12,7 +12,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 )
 
 func (a *app) tokenCommand() *cobra.Command {
@@ -32,7 +32,7 @@ Users manage their own tokens, and administrators manage all tokens. A new passw
 func (a *app) withOptionalUser(cmd *cobra.Command, prepare func(*cobra.Command, []string) (userAction, error)) *cobra.Command {
 	a.withUsers(cmd, prepare)
 	cmd.Use += " [<user>]"
-	cmd.ValidArgsFunction = positions(a.fromUsers(func(u wire.User) []string { return []string{u.Name} }))
+	cmd.ValidArgsFunction = positions(a.fromUsers(func(u api.User) []string { return []string{u.Name} }))
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
 		if len(args) == 0 {
 			return nil
@@ -43,7 +43,7 @@ func (a *app) withOptionalUser(cmd *cobra.Command, prepare func(*cobra.Command, 
 }
 
 // fromUsers returns a completer with the values of all users that the login may see.
-func (a *app) fromUsers(values func(wire.User) []string) completer {
+func (a *app) fromUsers(values func(api.User) []string) completer {
 	return a.fromServer(func(ctx context.Context, s server) (all []string) {
 		_ = a.withClient(ctx, s, s.reading(), func(ctx context.Context, c *client.Client) error {
 			users, err := c.Users(ctx)
@@ -89,7 +89,7 @@ func (a *app) tokenOwner(args []string) (string, error) {
 	switch {
 	case len(args) > 0:
 		return args[0], nil
-	case a.login.user == "" || a.login.user == wire.KeyUser(a.login.password):
+	case a.login.user == "" || a.login.user == api.KeyUser(a.login.password):
 		return "", program.Usagef("missing: <user>, or a login with --user")
 	}
 	return a.login.user, nil
@@ -102,7 +102,7 @@ func (a *app) createToken(ctx context.Context, c *client.Client, user string, o 
 	}
 	result := map[string]string{"token": token, "id": id, "user": user}
 	if !o.Expires.IsZero() {
-		result["expires"] = tokenTime(o.Expires.UnixMilli())
+		result["expires"] = tokenTime(&o.Expires)
 	}
 	if !a.json {
 		fmt.Fprintf(a.stderr, "created token %s for %s\nhint: store the token now: it cannot be shown again\n", id, printable(user))
@@ -110,12 +110,12 @@ func (a *app) createToken(ctx context.Context, c *client.Client, user string, o 
 	return a.print(token+"\n", result)
 }
 
-// tokenTime formats a Unix time in ms. It returns "" for 0.
-func tokenTime(millis int64) string {
-	if millis == 0 {
+// tokenTime formats a time. It returns "" for nil.
+func tokenTime(t *time.Time) string {
+	if t == nil {
 		return ""
 	}
-	return time.UnixMilli(millis).UTC().Format(time.RFC3339)
+	return t.UTC().Format(time.RFC3339)
 }
 
 func (a *app) tokenListCommand() *cobra.Command {
@@ -131,7 +131,7 @@ func (a *app) tokenListCommand() *cobra.Command {
 			if len(args) == 0 {
 				return a.printTokens(users)
 			}
-			i := slices.IndexFunc(users, func(u wire.User) bool { return u.Name == args[0] })
+			i := slices.IndexFunc(users, func(u api.User) bool { return u.Name == args[0] })
 			if i < 0 {
 				return fmt.Errorf("there is no user %s, or only an administrator may see it", args[0])
 			}
@@ -140,7 +140,7 @@ func (a *app) tokenListCommand() *cobra.Command {
 	})
 }
 
-func (a *app) printTokens(users []wire.User) error {
+func (a *app) printTokens(users []api.User) error {
 	type row struct {
 		ID      string `json:"id"`
 		User    string `json:"user"`
@@ -154,7 +154,7 @@ func (a *app) printTokens(users []wire.User) error {
 	t.add("id\tuser\tcreated\texpires\tlabel")
 	for _, u := range users {
 		for _, token := range u.Tokens {
-			r := row{token.ID, u.Name, token.Label, tokenTime(token.Created), tokenTime(token.Expires), token.Expired(now)}
+			r := row{token.ID, u.Name, token.Label, tokenTime(&token.Created), tokenTime(token.Expires), token.Expired(now)}
 			expires := cmp.Or(r.Expires, "never")
 			if r.Expired {
 				expires += " (expired)"
@@ -166,7 +166,7 @@ func (a *app) printTokens(users []wire.User) error {
 	return a.print(t.String(), rows)
 }
 
-func tokenIDs(u wire.User) (ids []string) {
+func tokenIDs(u api.User) (ids []string) {
 	for _, token := range u.Tokens {
 		ids = append(ids, token.ID)
 	}
@@ -180,8 +180,8 @@ func (a *app) tokenRevokeCommand() *cobra.Command {
 		Example: "  zue-client token revoke 3f9a1c0b7e5d2a48 --user shop",
 	}, func(_ *cobra.Command, args []string) (userAction, error) {
 		id := args[0]
-		if strings.HasPrefix(id, wire.TokenPrefix) { // the holder of a leaked token may not know its id
-			id = wire.HashToken(id).ID()
+		if strings.HasPrefix(id, api.TokenPrefix) { // the holder of a leaked token may not know its id
+			id = api.HashToken(id).ID()
 		}
 		return func(ctx context.Context, c *client.Client) error { return a.revokeToken(ctx, c, id) }, nil
 	}, "id")
@@ -192,7 +192,7 @@ func (a *app) revokeToken(ctx context.Context, c *client.Client, id string) erro
 	if err != nil {
 		return err
 	}
-	i := slices.IndexFunc(users, func(u wire.User) bool { return slices.Contains(tokenIDs(u), id) })
+	i := slices.IndexFunc(users, func(u api.User) bool { return slices.Contains(tokenIDs(u), id) })
 	if i < 0 {
 		return fmt.Errorf(`there is no token with the id %q that you may revoke: "zue-client token list" shows the ids`, id)
 	}

@@ -6,10 +6,11 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 )
 
 func TestTokenCommands(t *testing.T) {
@@ -29,11 +30,11 @@ func TestTokenCommands(t *testing.T) {
 
 	created := as(shop, exitOK, "token create --label till")
 	require.Regexp(t, `^zue_[\w-]{43}\n$`, created.stdout)
-	id := wire.HashToken(strings.TrimSpace(created.stdout)).ID()
+	id := api.HashToken(strings.TrimSpace(created.stdout)).ID()
 	require.Contains(t, created.stderr, "created token "+id+" for shop\nhint: ")
 	var other struct{ Token, ID, User, Expires string }
 	require.NoError(t, json.Unmarshal([]byte(as(key, exitOK, "token create root --expires 720h --json").stdout), &other))
-	require.Equal(t, wire.HashToken(other.Token).ID(), other.ID)
+	require.Equal(t, api.HashToken(other.Token).ID(), other.ID)
 
 	require.Regexp(t, `^id +user +created +expires +label\n`+id+` +shop +\S+Z +never +till\n$`, as(shop, exitOK, "token list").stdout)
 	require.Regexp(t, `(?s)`+other.ID+`.*`+id, as(key, exitOK, "token list").stdout)
@@ -58,6 +59,6 @@ func TestTokenListMarksExpiredTokens(t *testing.T) {
 	t.Parallel()
 	var out strings.Builder
 	a := &app{stdout: &out}
-	require.NoError(t, a.printTokens([]wire.User{{Name: "al", Tokens: []wire.Token{{ID: "1", Created: 1000, Expires: 2000}}}}))
+	require.NoError(t, a.printTokens([]api.User{{Name: "al", Tokens: []api.Token{{ID: "1", Created: time.Unix(1, 0), Expires: new(time.Unix(2, 0))}}}}))
 	require.Contains(t, out.String(), "1970-01-01T00:00:02Z (expired)")
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/progress"
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -173,7 +174,7 @@ type topicSummary struct {
 	Importing      bool        `json:"importing,omitempty"`
 }
 
-func summarize(topic wire.Topic) topicSummary {
+func summarize(topic api.Topic) topicSummary {
 	s := topicSummary{Topic: topic.Name, Partitions: len(topic.Partitions), Importing: topic.Importing}
 	for _, p := range topic.Partitions {
 		s.Records, s.Bytes = s.Records+p.End-p.First, s.Bytes+p.Bytes

@@ -11,7 +11,7 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/units"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 )
 
 // copyOptions are the flags of "topic copy".
@@ -143,7 +143,7 @@ func (a *app) copyRecords(ctx context.Context, sourceServer, targetServer server
 
 // copiedSettings returns the settings with which a copy is created, and the changes for when it has its records. The copy has
 // other batches than the original, its records keep their timestamps, and they may be older than the rules of the original.
-func copiedSettings(original []wire.Setting) (first, later client.Settings) {
+func copiedSettings(original []api.Setting) (first, later client.Settings) {
 	first, later = client.Settings{}, client.Settings{}
 	for _, s := range original {
 		if s.Own {

@@ -12,7 +12,7 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/units"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 )
 
 // topicNames says which topics a command changes.
@@ -42,7 +42,7 @@ func (a *app) changeTopics(ctx context.Context, s server, t topicNames, doing, d
 	}
 	var lines, bytes atomic.Uint64
 	stopProgress := a.startProgress(doing, "topics", &lines, &bytes)
-	changed, refused, err := changeLines(newLineReader(program.Interruptible(ctx, a.stdin), wire.MaxTopicName), step, func(l, b int) {
+	changed, refused, err := changeLines(newLineReader(program.Interruptible(ctx, a.stdin), api.MaxTopicName), step, func(l, b int) {
 		lines.Add(uint64(l))
 		bytes.Add(uint64(b))
 	})

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/tests/harness"
 	"github.com/zue-log/zue/tests/wiretest"
@@ -104,7 +105,7 @@ func TestTopicsFromStdin(t *testing.T) {
 	t.Parallel()
 	requests := 0
 	s := wiretest.Start(t, wiretest.Options{Script: func(_ int, f wire.Frame) *wiretest.Action {
-		if f.Type == wire.TypeTopicChangeRequest {
+		if wiretest.Calls(f, api.ChangeTopics) {
 			requests++
 		}
 		return nil
@@ -126,7 +127,7 @@ $`, got.stderr)
 	got = lines(t, s, "c\ndevice-7\n", "topic create", "--stdin", "--json")
 	require.Regexp(t, `^{"created":1,"refused":\[{"topic":"device-7","error":"topic_exists: .+"}]}\n$`, got.stdout)
 
-	got = lines(t, s, "d\n"+strings.Repeat("x", wire.MaxTopicName+1)+"\n", "topic create", "--stdin")
+	got = lines(t, s, "d\n"+strings.Repeat("x", api.MaxTopicName+1)+"\n", "topic create", "--stdin")
 	require.Equal(t, exitFailed, got.code)
 	require.Equal(t, "created 1 topic\n", got.stdout)
 	require.Contains(t, got.stderr, "line 2 is too long for the name of a topic")

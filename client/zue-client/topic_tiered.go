@@ -11,7 +11,7 @@ import (
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/progress"
 	"github.com/zue-log/zue/internal/units"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 )
 
 // confirmLossOfTiered asks before a change of settings that can delete tiered records. A typical mistake is retention.ms in the place of
@@ -19,7 +19,7 @@ import (
 func (a *app) confirmLossOfTiered(ctx context.Context, s server, name string, settings client.Settings) error {
 	risky := maps.Clone(settings)
 	maps.DeleteFunc(risky, func(name, value string) bool {
-		return !keepsLess(wire.Setting{Name: name, Value: "-1", Own: true}, value)
+		return !keepsLess(api.Setting{Name: name, Value: "-1", Own: true}, value)
 	})
 	if len(risky) == 0 { // even for a topic without limits
 		return nil
@@ -56,7 +56,7 @@ func (a *app) confirmLossOfTiered(ctx context.Context, s server, name string, se
 }
 
 // keepsLess reports whether a tiered topic may keep fewer records if a setting gets this value.
-func keepsLess(old wire.Setting, value string) bool {
+func keepsLess(old api.Setting, value string) bool {
 	switch old.Name {
 	case "remote.storage.enable":
 		return !strings.EqualFold(value, "true")

@@ -16,7 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/internal/units"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 )
 
 // ongoing is Kafka's name for the state of an open transaction.
@@ -160,7 +160,7 @@ func explainTransaction(id string, err error) error {
 	case errors.Is(err, kerr.TransactionalIDNotFound):
 		return fmt.Errorf("transactional id %q does not exist", id)
 	case errors.Is(err, kerr.TransactionalIDAuthorizationFailed):
-		return fmt.Errorf("the user lacks the right write on %q: %s", wire.TransactionPrefix+id, hintRights)
+		return fmt.Errorf("the user lacks the right write on %q: %s", api.TransactionPrefix+id, hintRights)
 	}
 	return fmt.Errorf("transactional id %q: %w", id, err)
 }

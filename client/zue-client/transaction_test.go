@@ -18,7 +18,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/units"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/zuetest"
 	"github.com/zue-log/zue/tests/harness"
 )
@@ -244,7 +244,7 @@ func TestConsumeInOrderWithTransactions(t *testing.T) {
 
 func TestStatusEscapesTransactionalIDOnce(t *testing.T) {
 	var out table
-	addTransactions(&out, &wire.TransactionsStatus{Open: 1, Oldest: &wire.OpenTransaction{ID: "a\x1b"}})
+	addTransactions(&out, &api.TransactionsStatus{Open: 1, Oldest: &api.OpenTransaction{ID: "a\x1b"}})
 	require.Contains(t, out.String(), `"a\x1b"`)
 }
 

@@ -12,7 +12,7 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/progress"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 )
 
 // userAction uses a client, and prints the result.
@@ -145,7 +145,7 @@ func (a *app) listUsers(ctx context.Context, c *client.Client) error {
 }
 
 // grantCommand returns the command grant or revoke. done is the format of its result.
-func (a *app) grantCommand(name, short, done string, change func(*client.Client, context.Context, string, wire.Grant) error) *cobra.Command {
+func (a *app) grantCommand(name, short, done string, change func(*client.Client, context.Context, string, api.Grant) error) *cobra.Command {
 	return a.withUsers(&cobra.Command{
 		Use: name, Short: short, ValidArgsFunction: positions(words(), words("read", "write", "admin", "describe"), a.topicNames()),
 		Long: short + `. <topic> is a name, or a prefix followed by *. The rights are:
@@ -160,10 +160,10 @@ write on transaction:<id> allows using a transactional id, and describe allows s
 revoke also removes the ACLs that "user list" shows.`,
 		Example: fmt.Sprintf("  zue-client %s shop write orders --user root\n  zue-client %[1]s billing read 'orders*' --user root", name),
 	}, func(cmd *cobra.Command, args []string) (userAction, error) {
-		for right := wire.RightDescribe; right <= wire.MaxRight; right++ {
+		for right := api.RightDescribe; right <= api.MaxRight; right++ {
 			if right.String() == args[1] {
 				return func(ctx context.Context, c *client.Client) error {
-					return a.userChanged(change(c, ctx, args[0], wire.Grant{Right: right, Pattern: args[2]}), fmt.Sprintf(done, right, args[2]), args[0])
+					return a.userChanged(change(c, ctx, args[0], api.Grant{Right: right, Pattern: args[2]}), fmt.Sprintf(done, right, args[2]), args[0])
 				}, nil
 			}
 		}

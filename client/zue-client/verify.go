@@ -16,6 +16,7 @@ import (
 	"github.com/zue-log/zue/internal/health"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -101,7 +102,7 @@ func (a *app) verify(ctx context.Context, s server, from, to uint64) error {
 
 // hasLog reports whether a node has answered, and has the log of the cluster.
 func hasLog(n *health.Node) bool {
-	return n.Status != nil && n.Status.Role != wire.RoleWaiting && n.Status.Role != wire.RoleJoining && n.Status.Role != wire.RoleRemoved
+	return n.Status != nil && n.Status.Role != api.RoleWaiting && n.Status.Role != api.RoleJoining && n.Status.Role != api.RoleRemoved
 }
 
 // compare surveys the cluster, and compares the nodes that have the log from offset from to before to, as far as all of them

@@ -14,7 +14,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/progress"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -232,7 +232,7 @@ func fetchTopicState(ctx context.Context, c *client.Client, name string) (state 
 	for i, u := range usage {
 		state.first[topic.Partitions()[i].Number()] = u.First
 	}
-	state.compacted = slices.ContainsFunc(settings, func(s wire.Setting) bool { return s.Name == "cleanup.policy" && strings.Contains(s.Value, "compact") })
+	state.compacted = slices.ContainsFunc(settings, func(s api.Setting) bool { return s.Name == "cleanup.policy" && strings.Contains(s.Value, "compact") })
 	return state, nil
 }
 

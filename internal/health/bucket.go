@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/internal/units"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 )
 
 // Bucket returns the problems of the continuous backup that are not urgent. [Cluster.Warnings] returns an urgent problem.
@@ -43,12 +43,12 @@ func (c *Cluster) bucketWarnings() []string {
 }
 
 // BucketWarnings returns the urgent problems in the status of a leader. b may be nil.
-func BucketWarnings(b *wire.BucketStatus) []string {
+func BucketWarnings(b *api.BucketStatus) []string {
 	return slices.DeleteFunc([]string{uploadWarning(b), tierWarning(b)}, func(text string) bool { return text == "" })
 }
 
 // uploadWarning returns why acknowledged records do not reach the bucket in time, or "". A long base is no warning. b may be nil.
-func uploadWarning(b *wire.BucketStatus) string {
+func uploadWarning(b *api.BucketStatus) string {
 	switch {
 	case b == nil:
 	case b.Refused:
@@ -64,21 +64,21 @@ func uploadWarning(b *wire.BucketStatus) string {
 }
 
 // damagedLog describes an upload that fails although the bucket works.
-func damagedLog(b *wire.BucketStatus) string {
+func damagedLog(b *api.BucketStatus) string {
 	return fmt.Sprintf("the upload to the bucket %s fails because the leader's own log is damaged (%s): "+
 		`a cluster repairs that by itself, and a single server needs "zue-server salvage" or a restore`, b.Location, b.Problem)
 }
 
 // upload returns the status of the leader's upload, or nil.
-func (c *Cluster) upload() *wire.BucketStatus {
+func (c *Cluster) upload() *api.BucketStatus {
 	if c.Leader == nil || c.Leader.Bucket == nil || !c.Leader.Bucket.Uploading {
 		return nil
 	}
 	return c.Leader.Bucket
 }
 
-func isLate(b *wire.BucketStatus) bool { return b.LagSeconds > b.IntervalSeconds }
+func isLate(b *api.BucketStatus) bool { return b.LagSeconds > b.IntervalSeconds }
 
-func lag(b *wire.BucketStatus) string {
+func lag(b *api.BucketStatus) string {
 	return units.Duration(max(time.Duration(b.LagSeconds)*time.Second, time.Second))
 }

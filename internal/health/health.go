@@ -13,6 +13,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -21,7 +22,7 @@ type Node struct {
 	ID      uint16
 	Address string // "" if unknown
 	// Status is nil if the node does not answer. Then Err says why.
-	Status *wire.Status
+	Status *api.Status
 	Err    error
 	// JSON is the whole answer, which may have more fields than Status. It came from the address Dialed, at the time Received.
 	JSON     []byte
@@ -51,8 +52,8 @@ func (n *Node) failed() string {
 
 // Cluster holds the statuses of all nodes of a cluster. A single server leads a cluster of one node.
 type Cluster struct {
-	Nodes  []Node       // ascending
-	Leader *wire.Status // status of the leader with the latest term; nil if no leader answers
+	Nodes  []Node      // ascending
+	Leader *api.Status // status of the leader with the latest term; nil if no leader answers
 }
 
 // NewCluster sorts the nodes, and finds their leader. Status.Cluster must be set in each status.
@@ -60,7 +61,7 @@ func NewCluster(nodes []Node) Cluster {
 	slices.SortFunc(nodes, func(x, y Node) int { return cmp.Compare(x.ID, y.ID) })
 	c := Cluster{Nodes: nodes}
 	for _, n := range nodes {
-		leads := n.Status != nil && (n.Status.Role == wire.RoleLeader || n.Status.Role == wire.RoleAlone)
+		leads := n.Status != nil && (n.Status.Role == api.RoleLeader || n.Status.Role == api.RoleAlone)
 		if leads && (c.Leader == nil || n.Status.Cluster.Term > c.Leader.Cluster.Term) {
 			c.Leader = n.Status
 		}
@@ -79,7 +80,7 @@ func (c *Cluster) Node(id uint16) *Node {
 }
 
 // Replica returns the leader's view of a node, or nil.
-func (c *Cluster) Replica(id uint16) (found *wire.ReplicaStatus) {
+func (c *Cluster) Replica(id uint16) (found *api.ReplicaStatus) {
 	if c.Leader == nil {
 		return nil
 	}
@@ -110,7 +111,7 @@ func (c *Cluster) Unready(ids ...uint16) string {
 		return "no node leads"
 	case c.Leader.Failed != "":
 		return "the leader refuses appends: " + c.Leader.Failed
-	case c.Leader.Role == wire.RoleAlone:
+	case c.Leader.Role == api.RoleAlone:
 		return ""
 	case c.InSync() < c.needed():
 		return fmt.Sprintf("%s in sync, and appends need %d", english.Plural(c.InSync(), "node is", "nodes are"), c.needed())

@@ -14,7 +14,7 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"github.com/zue-log/zue/internal/units"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 )
 
 // Problem is something that an operator should look at.
@@ -35,12 +35,12 @@ const (
 
 // DiskAlmostFull reports whether a disk is an urgent problem, as for the alert ZueDiskAlmostFull. On a small disk, the reserve
 // at which refusals begin is more than a twentieth.
-func DiskAlmostFull(h *wire.HostStatus) bool {
+func DiskAlmostFull(h *api.HostStatus) bool {
 	return h.FreeBytes < max(h.DiskBytes/urgentDisk, 2*h.ReserveBytes)
 }
 
 // DiskProblem describes a disk with little free space, and what to do.
-func DiskProblem(h *wire.HostStatus) string {
+func DiskProblem(h *api.HostStatus) string {
 	return fmt.Sprintf("the disk has only %s of %s left, and is full at %s: shorten the retention of large topics, trim them, or use a larger disk",
 		humanize.IBytes(uint64(h.FreeBytes)), humanize.IBytes(uint64(h.DiskBytes)), humanize.IBytes(uint64(h.ReserveBytes)))
 }
@@ -89,7 +89,7 @@ func (c *Cluster) Warnings() []string {
 			id = cmp.Or(id, other)
 		}
 	}
-	waitsAlone := len(c.Nodes) == 1 && c.Nodes[0].Status != nil && c.Nodes[0].Status.Role == wire.RoleWaiting
+	waitsAlone := len(c.Nodes) == 1 && c.Nodes[0].Status != nil && c.Nodes[0].Status.Role == api.RoleWaiting
 	leaderOutOfReach := slices.ContainsFunc(c.Nodes, func(n Node) bool { return n.Status != nil && c.outOfReach(n.Status.Cluster.Leader) })
 	if c.Leader == nil && !waitsAlone && !leaderOutOfReach {
 		add("no node leads, so appends fail: an election takes a few seconds; if this lasts longer, start more nodes")
@@ -109,7 +109,7 @@ func (c *Cluster) outOfReach(id uint16) bool {
 	unresolved := errors.As(n.Err, new(*net.DNSError))
 	unroutable := errors.Is(n.Err, syscall.ENETUNREACH) // a refused connection more often means that the node has just stopped
 	return (unresolved || unroutable || n.Address == "") && slices.ContainsFunc(c.Nodes, func(other Node) bool {
-		return other.Status != nil && slices.ContainsFunc(other.Status.Cluster.Nodes, func(s wire.NodeStatus) bool { return s.Node == id && s.Connected })
+		return other.Status != nil && slices.ContainsFunc(other.Status.Cluster.Nodes, func(s api.NodeStatus) bool { return s.Node == id && s.Connected })
 	})
 }
 
@@ -173,7 +173,7 @@ var deletingFlags = []string{"--retention-age", "--retention-size", "--bucket-ke
 
 // differences returns what should be equal on all nodes, and is not.
 func (c *Cluster) differences() (found []Problem) {
-	differ := func(what, advice string, value func(*wire.Status) string) {
+	differ := func(what, advice string, value func(*api.Status) string) {
 		nodes := map[string][]string{}
 		for _, n := range c.Nodes {
 			if n.Status != nil {
@@ -189,7 +189,7 @@ func (c *Cluster) differences() (found []Problem) {
 			found = append(found, Problem{slices.Contains(deletingFlags, what), fmt.Sprintf("%s differs: %s: %s", what, strings.Join(parts, "; "), advice)})
 		}
 	}
-	differ("the version", "install the same release on all nodes", func(st *wire.Status) string { return st.Version })
+	differ("the version", "install the same release on all nodes", func(st *api.Status) string { return st.Version })
 	settings := map[string]bool{}
 	var clocks []time.Duration
 	for _, n := range c.Nodes {
@@ -206,7 +206,7 @@ func (c *Cluster) differences() (found []Problem) {
 		if !strings.HasSuffix(name, " in cluster.conf") {
 			label = "--" + name
 		}
-		differ(label, "use the same value on all nodes", func(st *wire.Status) string { return cmp.Or(st.Host.Settings[name], "not set") })
+		differ(label, "use the same value on all nodes", func(st *api.Status) string { return cmp.Or(st.Host.Settings[name], "not set") })
 	}
 	if problem := ClockProblem(clocks); problem != "" {
 		found = append(found, Problem{false, problem})

@@ -6,8 +6,16 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/internal/units"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 )
+
+// CanStop says whether a node may be stopped, and why.
+func (c *Cluster) CanStop(node uint16) api.StopVerdict {
+	if reasons := c.Obstacles(node); len(reasons) > 0 {
+		return api.StopVerdict{Node: node, Reasons: reasons}
+	}
+	return api.StopVerdict{Node: node, CanStop: true, Reasons: []string{c.Remaining(node)}}
+}
 
 // Obstacles returns the reasons why a node must not be stopped, or nil if it may.
 func (c *Cluster) Obstacles(node uint16) (reasons []string) {
@@ -27,7 +35,7 @@ func (c *Cluster) Obstacles(node uint16) (reasons []string) {
 			no("%s", n.NoAnswer())
 		case n.Status.Failed != "":
 			no("%s", n.failed())
-		case n.Status.Role == wire.RoleWaiting || n.Status.Role == wire.RoleJoining:
+		case n.Status.Role == api.RoleWaiting || n.Status.Role == api.RoleJoining:
 			no("node %d is still %s", n.ID, n.Status.Role)
 		case n.Status.Cluster.Changing:
 			// It still votes with the old membership.
@@ -48,7 +56,7 @@ func (c *Cluster) Obstacles(node uint16) (reasons []string) {
 		}
 		if other := n.Status.Cluster; other.ID != led.ID {
 			no("node %d belongs to another cluster, %s: check its data directory", n.ID, other.ID)
-		} else if n.Status.Role != wire.RoleRemoved && !sameNodes(other.Voters, led.Voters) {
+		} else if n.Status.Role != api.RoleRemoved && !sameNodes(other.Voters, led.Voters) {
 			no("node %d does not know the latest membership (its voters are %v, the leader's %v)", n.ID, other.Voters, led.Voters)
 		} else if !c.follows(n.ID) && slices.Contains(led.Voters, n.ID) {
 			no("node %d has not heard from the leader", n.ID)

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/internal/units"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 )
 
 // longTierLag is the lag from which on tiering counts as slow.
@@ -41,7 +41,7 @@ func (c *Cluster) Tier() (found []Problem) {
 }
 
 // tierWarning returns why tiered records are unreadable, or "". b may be nil.
-func tierWarning(b *wire.BucketStatus) string {
+func tierWarning(b *api.BucketStatus) string {
 	if b == nil || b.Tier.Missing == 0 {
 		return ""
 	}

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/internal/units"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 )
 
 // LongTransaction is the age from which an open transaction is a problem, as for the alert ZueLongTransaction. A Flink job keeps a
@@ -39,7 +39,7 @@ func (c *Cluster) Transactions() (found []Problem) {
 }
 
 // longTransaction describes a transaction that holds readers back, and what to do.
-func (c *Cluster) longTransaction(t *wire.OpenTransaction) string {
+func (c *Cluster) longTransaction(t *api.OpenTransaction) string {
 	nodes := ""
 	if n := c.Node(c.Leader.Cluster.Node); n != nil && n.Dialed != "" {
 		nodes = " --nodes " + n.Dialed

@@ -1,9 +1,99 @@
 package api
 
-// RaiseLevel raises the format level of a cluster. It is for administrators, and safe to repeat.
-var RaiseLevel = Op[FormatLevel, None]{
-	Name: "cluster.raise-level", HTTP: "POST /v1/cluster/raise-level", OnLeader: true,
-	Summary: "Raise the format level, which cannot be undone",
+import (
+	"fmt"
+	"strconv"
+)
+
+// The operations that describe nodes. [GetChain] is for administrators, and the others are for all users.
+var (
+	GetStatus = Op[None, Status]{Name: "node.status", HTTP: "GET /v1/node/status", AboutNode: true, Summary: "Describe the state of this node"}
+	GetChain  = Op[GlobalOffset, Chain]{
+		Name: "node.chain", HTTP: "GET /v1/node/chain", AboutNode: true, Summary: "Get the hash of this node's log up to a record",
+	}
+	CanStop = Op[NodeID, StopVerdict]{
+		Name: "cluster.can-stop", HTTP: "GET /v1/cluster/can-stop", OnLeader: true, Summary: "Check whether the cluster can do without a node",
+	}
+)
+
+// The changes of a cluster are for administrators. The first three return when the change has started, and [GetStatus] shows its outcome.
+var (
+	Transfer = Op[NodeID, NodeID]{
+		Name: "cluster.transfer", HTTP: "POST /v1/cluster/transfer", OnLeader: true,
+		Summary: "Make a node the leader, or for node 0 the follower with the longest log",
+	}
+	AddNode = Op[NewNode, None]{
+		Name: "cluster.add", HTTP: "POST /v1/cluster/add", OnLeader: true, Summary: "Let a new node join, or replace the machine of a node",
+	}
+	RemoveNodes = Op[NodeIDs, None]{
+		Name: "cluster.remove", HTTP: "POST /v1/cluster/remove", OnLeader: true, Summary: "Remove nodes for good, all in one step",
+	}
+	RaiseLevel = Op[FormatLevel, None]{
+		Name: "cluster.raise-level", HTTP: "POST /v1/cluster/raise-level", OnLeader: true, Summary: "Raise the format level, which cannot be undone",
+	}
+	ClaimBucket = Op[BucketClaim, None]{
+		Name: "cluster.claim-bucket", HTTP: "POST /v1/cluster/claim-bucket", OnLeader: true, Summary: "Use a bucket again that the leader has refused",
+	}
+)
+
+// GlobalOffset names a record by its number in the whole log.
+type GlobalOffset struct {
+	Offset uint64 `json:"offset" doc:"A global offset, from first_chain_offset of the status on."`
+}
+
+// Chain describes an entry. Two nodes that return the same Chain for a global offset have the same log up to Next. If the results
+// differ, so do those for all later offsets.
+type Chain struct {
+	Index uint64 `json:"index"`
+	Term  uint64 `json:"term"`
+	First uint64 `json:"first_offset"`
+	Next  uint64 `json:"next_offset"`
+	Chain Hash   `json:"chain" doc:"A hash of all entries up to this one."`
+}
+
+// Hash is written as 16 hexadecimal digits, because many parsers of JSON round a large number.
+type Hash uint64
+
+// MarshalText implements encoding.TextMarshaler.
+func (h Hash) MarshalText() ([]byte, error) { return fmt.Appendf(nil, "%016x", uint64(h)), nil }
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (h *Hash) UnmarshalText(text []byte) error {
+	n, err := strconv.ParseUint(string(text), 16, 64)
+	*h = Hash(n)
+	return err
+}
+
+// NodeID names a node.
+type NodeID struct {
+	Node uint16 `json:"node"`
+}
+
+// NodeIDs names several nodes.
+type NodeIDs struct {
+	Nodes []uint16 `json:"nodes" nullable:"false" minItems:"1" maxItems:"31"`
+}
+
+// StopVerdict is the result of [CanStop].
+type StopVerdict struct {
+	Node    uint16   `json:"node"`
+	CanStop bool     `json:"can_stop"`
+	Reasons []string `json:"reasons"`
+}
+
+// NewNode is the argument of [AddNode].
+type NewNode struct {
+	Node        uint16 `json:"node"`
+	Address     string `json:"address" maxLength:"259" doc:"The host:port at which other nodes and clients reach the node."`
+	Leader      string `json:"leader_address,omitempty" maxLength:"259" doc:"The host:port at which the node reaches a single server without --advertise."`
+	Replace     bool   `json:"replace,omitempty" doc:"The node is in the cluster already, and gets this address. Its old machine must have stopped."`
+	Incarnation string `json:"incarnation,omitempty" maxLength:"12" doc:"From the status at the new address. It shows that a running node only changes its address."`
+	Force       bool   `json:"force,omitempty" doc:"Add the node even if a member would start a new cluster after losing its disk."`
+}
+
+// BucketClaim is the argument of [ClaimBucket].
+type BucketClaim struct {
+	AcceptLoss bool `json:"accept_loss,omitempty" doc:"Claim the bucket even if it does not have all tiered records."`
 }
 
 // FormatLevel is the argument of [RaiseLevel].

@@ -73,9 +73,11 @@ func (m Mechanism) mac(key []byte, message string) []byte {
 
 // Credential is what a server stores instead of a password. It does not suffice to log in, but to test guesses.
 type Credential struct {
-	Mechanism                  Mechanism
-	Iterations                 uint32
-	Salt, StoredKey, ServerKey []byte
+	Mechanism  Mechanism `json:"mechanism"`
+	Iterations uint32    `json:"iterations"`
+	Salt       []byte    `json:"salt"`
+	StoredKey  []byte    `json:"stored_key"`
+	ServerKey  []byte    `json:"server_key"`
 }
 
 // NewCredentials returns the credentials of a password for all mechanisms, with random salts. It takes some milliseconds.

@@ -16,7 +16,6 @@ const (
 // BatchAppendRequest appends encoded batches of records, all or none. The response is a [BatchAppendResponse] or an
 // [Error].
 type BatchAppendRequest struct {
-	Log LogID
 	// Batches has 1 to [MaxAppendBatches] batches.
 	Batches []AppendBatch
 }
@@ -53,7 +52,6 @@ type AppendedBatch struct {
 
 // PartitionAppendRequest appends a record to a partition. The response is an [AppendResponse] or an [Error].
 type PartitionAppendRequest struct {
-	Log       LogID
 	Partition uint32
 	// Key and Value are like those of an [AppendRequest].
 	Key, Value []byte
@@ -61,17 +59,16 @@ type PartitionAppendRequest struct {
 
 // PartitionReadRequest asks for a record of a partition. The response is a [ReadResponse] or an [Error].
 type PartitionReadRequest struct {
-	Log       LogID
 	Partition uint32
 	Offset    uint64
 }
 
 // Sizes of the fixed parts of payloads and of their elements.
 const (
-	batchAppendFixed     = 4 + countSize
+	batchAppendFixed     = countSize
 	appendBatchFixed     = 4 + 1 + 8 + 4 + lengthSize
 	appendedBatchFixed   = 8 + 4 + 1
-	partitionAppendFixed = 4 + 4
+	partitionAppendFixed = 4
 )
 
 // BatchSizeError reports batches that do not fit in a frame.

@@ -22,8 +22,6 @@ const (
 	CodeInvalidMessage Code = 0x05
 	// CodeLogFull is for an append to a log that has no space left.
 	CodeLogFull Code = 0x06
-	// CodeUnknownLog is for a request that names a log that does not exist.
-	CodeUnknownLog Code = 0x07
 	// CodeOverloaded is for a connection or a request that exceeds a limit of the server, and for a node that is
 	// shutting down.
 	CodeOverloaded Code = 0x08
@@ -79,7 +77,6 @@ var codeNames = map[Code]string{
 	CodeSerialization:      "serialization_error",
 	CodeInvalidMessage:     "invalid_message",
 	CodeLogFull:            "log_full",
-	CodeUnknownLog:         "unknown_log",
 	CodeOverloaded:         "overloaded",
 	CodeProducerFenced:     "producer_fenced",
 	CodeSequenceGap:        "sequence_gap",
@@ -131,7 +128,7 @@ func (c *Code) UnmarshalText(text []byte) error {
 func (c Code) MaybeApplied() bool {
 	switch c {
 	case CodeInvalidOffset, CodeRecordNotFound, CodeSerialization, CodeInvalidMessage,
-		CodeLogFull, CodeUnknownLog, CodeOverloaded, CodeProducerFenced, CodeSequenceGap, CodeNotLeader, CodeOffsetMismatch,
+		CodeLogFull, CodeOverloaded, CodeProducerFenced, CodeSequenceGap, CodeNotLeader, CodeOffsetMismatch,
 		CodeInsufficientISR, CodeChangeRefused, CodeUnknownTopic, CodeTopicExists, CodeInvalidTopic,
 		CodeUnauthenticated, CodeForbidden, CodeTLSRequired, CodeInvalidUser, CodeUnknownUser, CodeUnknownProducer,
 		CodeUnknownGroup, CodeGroupNotEmpty:

@@ -2,6 +2,7 @@ package wire
 
 import (
 	"encoding/binary"
+	"fmt"
 )
 
 const (
@@ -14,7 +15,6 @@ const (
 
 // FetchRequest asks for records of partitions, each from an offset on. The response is a [FetchResponse] or an [Error].
 type FetchRequest struct {
-	Log LogID
 	// MaxBytes limits the size of the records. The response has at least one entry or batch, if there is one.
 	MaxBytes uint32
 	// The server waits until there are MinBytes of records in all partitions together, but at most WaitMillis
@@ -123,4 +123,34 @@ func (c *codec) fetchedHeader(p *FetchedPartition) {
 	c.partError(&p.Error)
 	c.uint8((*uint8)(&p.Format), "format")
 	c.uint32(&p.Seed, "seed")
+}
+
+// MaxPartMessage is the maximum length in bytes of the message of an error that concerns only a part of a request.
+const MaxPartMessage = 1000
+
+const partErrorFixed = codeSize + lengthSize
+
+// partMessageLen returns the encoded length of the message of e, which may be nil.
+func partMessageLen(e *Error) int {
+	if e == nil {
+		return 0
+	}
+	return len(truncateText(e.Message, MaxPartMessage))
+}
+
+// partError encodes or parses an error that concerns only a part of a request; nil means that the part succeeded.
+func (c *codec) partError(v **Error) {
+	var code Code
+	var message []byte // null without an error
+	if e := *v; e != nil {
+		code, message = e.Code, []byte(truncateText(e.Message, MaxPartMessage))
+	}
+	c.uint8((*uint8)(&code), "code")
+	c.bytes(&message, "message", MaxPartMessage, true)
+	if message == nil && code != 0 {
+		c.fail(fmt.Sprintf("%s without a message", code))
+	}
+	if c.parsing && message != nil {
+		*v = &Error{Code: code, Message: c.utf8(message, "message")}
+	}
 }

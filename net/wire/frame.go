@@ -79,10 +79,6 @@ const (
 	TypeOffsetForTimeRequest Type = 0x36
 	// TypeOffsetForTimeResponse marks an [OffsetForTimeResponse].
 	TypeOffsetForTimeResponse Type = 0x37
-	// TypeStatusRequest marks a [StatusRequest].
-	TypeStatusRequest Type = 0x38
-	// TypeStatusResponse marks a [StatusResponse].
-	TypeStatusResponse Type = 0x39
 	// TypeBarrierRequest marks a [BarrierRequest].
 	TypeBarrierRequest Type = 0x3A
 	// TypeBarrierResponse marks a [BarrierResponse].
@@ -91,38 +87,10 @@ const (
 	TypeProducerRequest Type = 0x3C
 	// TypeProducerResponse marks a [ProducerResponse].
 	TypeProducerResponse Type = 0x3D
-	// TypeTransferRequest marks a [TransferRequest].
-	TypeTransferRequest Type = 0x3E
-	// TypeTransferResponse marks a [TransferResponse].
-	TypeTransferResponse Type = 0x3F
-	// TypeChainRequest marks a [ChainRequest].
-	TypeChainRequest Type = 0x40
-	// TypeChainResponse marks a [ChainResponse].
-	TypeChainResponse Type = 0x41
-	// TypeRemoveRequest marks a [RemoveRequest].
-	TypeRemoveRequest Type = 0x42
-	// TypeRemoveResponse marks a [RemoveResponse].
-	TypeRemoveResponse Type = 0x43
-	// TypeAddNodeRequest marks an [AddNodeRequest].
-	TypeAddNodeRequest Type = 0x44
-	// TypeAddNodeResponse marks an [AddNodeResponse].
-	TypeAddNodeResponse Type = 0x45
 	// TypePartitionAppendRequest marks a [PartitionAppendRequest].
 	TypePartitionAppendRequest Type = 0x46
 	// TypePartitionReadRequest marks a [PartitionReadRequest].
 	TypePartitionReadRequest Type = 0x47
-	// TypeTopicChangeRequest marks a [TopicChangeRequest].
-	TypeTopicChangeRequest Type = 0x48
-	// TypeTopicChangeResponse marks a [TopicChangeResponse].
-	TypeTopicChangeResponse Type = 0x49
-	// TypeTopicsRequest marks a [TopicsRequest].
-	TypeTopicsRequest Type = 0x4A
-	// TypeTopicsResponse marks a [TopicsResponse].
-	TypeTopicsResponse Type = 0x4B
-	// TypeTrimRequest marks a [TrimRequest].
-	TypeTrimRequest Type = 0x4C
-	// TypeTrimResponse marks a [TrimResponse].
-	TypeTrimResponse Type = 0x4D
 	// TypeSnapshotRequest marks a [SnapshotRequest].
 	TypeSnapshotRequest Type = 0x4E
 	// TypeSnapshotResponse marks a [SnapshotResponse].
@@ -135,24 +103,12 @@ const (
 	TypeLoginRequest Type = 0x52
 	// TypeLoginResponse marks a [LoginResponse].
 	TypeLoginResponse Type = 0x53
-	// TypeUserChangeRequest marks a [UserChangeRequest].
-	TypeUserChangeRequest Type = 0x54
-	// TypeUserChangeResponse marks a [UserChangeResponse].
-	TypeUserChangeResponse Type = 0x55
-	// TypeUsersRequest marks a [UsersRequest].
-	TypeUsersRequest Type = 0x56
-	// TypeUsersResponse marks a [UsersResponse].
-	TypeUsersResponse Type = 0x57
 	// TypeCallRequest marks a [CallRequest].
 	TypeCallRequest Type = 0x60
 	// TypeCallResponse marks a [CallResponse].
 	TypeCallResponse Type = 0x61
 	// TypeImportRequest marks an [ImportRequest].
 	TypeImportRequest Type = 0x5A
-	// TypeClaimBucketRequest marks a [ClaimBucketRequest].
-	TypeClaimBucketRequest Type = 0x5C
-	// TypeClaimBucketResponse marks a [ClaimBucketResponse].
-	TypeClaimBucketResponse Type = 0x5D
 	// TypeRefusal marks a [Refusal].
 	TypeRefusal Type = 0xFE
 	// TypeError marks an [Error].
@@ -182,42 +138,20 @@ var typeNames = map[Type]string{
 	TypeFetchResponse:          "fetch_response",
 	TypeOffsetForTimeRequest:   "offset_for_time_request",
 	TypeOffsetForTimeResponse:  "offset_for_time_response",
-	TypeStatusRequest:          "status_request",
-	TypeStatusResponse:         "status_response",
 	TypeBarrierRequest:         "barrier_request",
 	TypeBarrierResponse:        "barrier_response",
 	TypeProducerRequest:        "producer_request",
 	TypeProducerResponse:       "producer_response",
-	TypeTransferRequest:        "transfer_request",
-	TypeTransferResponse:       "transfer_response",
-	TypeChainRequest:           "chain_request",
-	TypeChainResponse:          "chain_response",
-	TypeRemoveRequest:          "remove_request",
-	TypeRemoveResponse:         "remove_response",
-	TypeAddNodeRequest:         "add_node_request",
-	TypeAddNodeResponse:        "add_node_response",
 	TypePartitionAppendRequest: "partition_append_request",
 	TypePartitionReadRequest:   "partition_read_request",
-	TypeTopicChangeRequest:     "topic_change_request",
-	TypeTopicChangeResponse:    "topic_change_response",
-	TypeTopicsRequest:          "topics_request",
-	TypeTopicsResponse:         "topics_response",
-	TypeTrimRequest:            "trim_request",
-	TypeTrimResponse:           "trim_response",
 	TypeSnapshotRequest:        "snapshot_request",
 	TypeSnapshotResponse:       "snapshot_response",
 	TypeSnapshotReadRequest:    "snapshot_read_request",
 	TypeSnapshotReadResponse:   "snapshot_read_response",
 	TypeLoginRequest:           "login_request",
 	TypeLoginResponse:          "login_response",
-	TypeUserChangeRequest:      "user_change_request",
-	TypeUserChangeResponse:     "user_change_response",
-	TypeUsersRequest:           "users_request",
-	TypeUsersResponse:          "users_response",
 	TypeCallRequest:            "call_request",
 	TypeCallResponse:           "call_response",
-	TypeClaimBucketRequest:     "claim_bucket_request",
-	TypeClaimBucketResponse:    "claim_bucket_response",
 	TypeImportRequest:          "import_request",
 	TypeRefusal:                "refusal",
 	TypeError:                  "error",

@@ -59,7 +59,7 @@ func FuzzMessages(f *testing.F) {
 		for _, m := range []any{
 			AppendRequest{Key: key, Value: value}, AppendResponse{Offset: offset},
 			ReadRequest{Offset: offset}, ReadResponse{Key: key, Value: value},
-			Refusal{Code: Code(code), Leader: "a:1", Message: strings.ToValidUTF8(text, "?")}, TransferRequest{Node: uint16(offset)}, ChainRequest{Offset: offset}, ChainResponse{Index: offset, Chain: ^offset},
+			Refusal{Code: Code(code), Leader: "a:1", Message: strings.ToValidUTF8(text, "?")}, CallRequest{Operation: "a", Argument: value}, CallResponse{Result: value},
 			PartitionAppendRequest{Partition: uint32(code), Key: key, Value: value}, PartitionReadRequest{Partition: uint32(code), Offset: offset},
 			ImportRequest{Batches: []ImportBatch{{Partition: uint32(code), EndOffset: offset / 2, Offset: offset, Checksum: uint32(offset), Body: value}}},
 			FetchResponse{[]FetchedPartition{{Partition: uint32(offset), First: offset, Format: Format(code), Data: value}, {Error: &Error{Code: Code(code)}, Data: []byte{}}}},

@@ -1,7 +1,6 @@
 package wire
 
 import (
-	"bytes"
 	"encoding/hex"
 	"os"
 	"path/filepath"
@@ -9,8 +8,6 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/zue-log/zue/net/scram"
 )
 
 var aBatch = AppendBatch{Checksum: 0x833b048f, Body: []byte("a batch")}
@@ -33,11 +30,10 @@ var golden = map[string]any{
 	"refusal":           Refusal{Code: CodeNotLeader, Leader: "10.0.0.2:9001", Message: "node 2 leads"},
 	"refusal_no_leader": Refusal{Code: CodeInvalidOffset, Message: "offset 7 is beyond the end"},
 
-	"hello_request":             HelloRequest{Version: 1, Client: "zue-client/0.2.0"},
-	"hello_request_credentials": HelloRequest{Version: 1, Features: 5, Client: "c", Credentials: []byte("secret")},
-	"hello_response":            HelloResponse{Version: 1, Server: "zue-server/0.2.0", MaxFrame: MaxLargeFrame},
-	"batch_append_request":      BatchAppendRequest{Batches: []AppendBatch{aBatch}},
-	"batch_append_request_if":   BatchAppendRequest{Log: 3, Batches: []AppendBatch{{Conditional: true, EndOffset: 7, Checksum: aBatch.Checksum, Body: aBatch.Body}}},
+	"hello_request":           HelloRequest{Version: 1, Client: "zue-client/0.2.0"},
+	"hello_response":          HelloResponse{Version: 1, Server: "zue-server/0.2.0"},
+	"batch_append_request":    BatchAppendRequest{Batches: []AppendBatch{aBatch}},
+	"batch_append_request_if": BatchAppendRequest{Batches: []AppendBatch{{Conditional: true, EndOffset: 7, Checksum: aBatch.Checksum, Body: aBatch.Body}}},
 	"batch_append_request_several": BatchAppendRequest{Batches: []AppendBatch{
 		{Partition: 4, Conditional: true, EndOffset: 7, Checksum: aBatch.Checksum, Body: aBatch.Body}, {Partition: 5, Checksum: aBatch.Checksum, Body: aBatch.Body},
 	}},
@@ -55,8 +51,6 @@ var golden = map[string]any{
 	}},
 	"offset_for_time_request":   OffsetForTimeRequest{Timestamp: 1_700_000_000_123},
 	"offset_for_time_response":  OffsetForTimeResponse{Offset: 5},
-	"status_request":            StatusRequest{},
-	"status_response":           StatusResponse{JSON: []byte(`{"role":"standalone"}`)},
 	"barrier_request":           BarrierRequest{},
 	"barrier_request_whole_log": BarrierRequest{Partition: WholeLog},
 	"producer_request":          ProducerRequest{},
@@ -66,26 +60,7 @@ var golden = map[string]any{
 	"partition_append_request":          PartitionAppendRequest{Partition: 4, Key: []byte("key"), Value: []byte("value")},
 	"partition_append_request_null_key": PartitionAppendRequest{Partition: 4, Value: []byte("value")},
 	"partition_read_request":            PartitionReadRequest{Partition: 4, Offset: 5},
-	"topic_change_request": TopicChangeRequest{Changes: []TopicChange{
-		{Op: CreateTopic, Partitions: 4, Name: "orders", Settings: []SettingChange{{"retention.ms", "60000"}}}, {Op: DeleteTopic, Name: "old"},
-		{Op: GrowTopic, Partitions: 8, Name: "events"}, {Op: AlterTopic, Name: "logs", Settings: []SettingChange{{"retention.ms", ""}}},
-	}},
-	"topic_change_request_import": TopicChangeRequest{Changes: []TopicChange{
-		{Op: CreateTopic, Partitions: 4, Name: "orders", Import: true, Source: "c1/t1"}, {Op: DeleteTopic, Name: "old", Import: true},
-		{Op: AlterTopic, Name: "logs", Import: true, First: 7},
-	}},
-	"import_request":        ImportRequest{Batches: []ImportBatch{{Partition: 4, EndOffset: 7, Offset: 9, Checksum: aBatch.Checksum, Body: aBatch.Body}}},
-	"topic_change_response": TopicChangeResponse{[]*Error{nil, {Code: CodeTopicExists, Message: "topic exists"}}},
-	"topics_request":        TopicsRequest{Usage: true, Names: []string{"orders", "lost"}},
-	"topics_request_after":  TopicsRequest{After: "events"},
-	"topics_response": TopicsResponse{Topics: []Topic{
-		{Name: "orders", Partitions: []TopicPartition{{Number: 4, First: 2, End: 9, Withheld: 3, Bytes: 700, TieredBytes: 500}, {Number: 5}},
-			Settings: []Setting{{"retention.ms", "60000", true}, {"retention.bytes", "-1", false}}, Source: "c1/t1", Importing: true},
-		{Name: "lost"},
-	}},
-	"topics_response_more": TopicsResponse{More: true},
-	"trim_request":         TrimRequest{Partition: 4, Before: 7},
-	"trim_response":        TrimResponse{First: 7},
+	"import_request":                    ImportRequest{Batches: []ImportBatch{{Partition: 4, EndOffset: 7, Offset: 9, Checksum: aBatch.Checksum, Body: aBatch.Body}}},
 
 	"snapshot_request": SnapshotRequest{},
 	"snapshot_response": SnapshotResponse{End: 9, Files: []SnapshotFile{
@@ -102,39 +77,11 @@ var golden = map[string]any{
 	"peer_proof_open":     PeerProof{Proof: []byte{}},
 	"peer_welcome":        PeerWelcome{},
 
-	"transfer_request":  TransferRequest{Node: 2},
-	"transfer_response": TransferResponse{Node: 2},
-	"chain_request":     ChainRequest{Offset: 5},
-	"chain_response":    ChainResponse{Index: 4, Term: 2, First: 3, Next: 7, Chain: 0x0123456789abcdef},
-	"remove_request":    RemoveRequest{Nodes: []uint16{3, 4}},
-	"remove_response":   RemoveResponse{},
-	"add_node_request":  AddNodeRequest{Node: 4, Address: "10.0.0.4:9001", Leader: "10.0.0.1:9001"},
-	"call_request":      CallRequest{Operation: "node.chain", Argument: []byte(`{"offset":5}`)},
-	"call_response":     CallResponse{Result: []byte("{}")},
+	"call_request":  CallRequest{Operation: "node.chain", Argument: []byte(`{"offset":5}`)},
+	"call_response": CallResponse{Result: []byte("{}")},
 
-	"claim_bucket_request":  ClaimBucketRequest{AcceptLoss: true},
-	"claim_bucket_response": ClaimBucketResponse{},
-	"add_node_response":     AddNodeResponse{},
-
-	"login_request":       LoginRequest{"n,,n=al,r=xy"},
-	"login_response":      LoginResponse{"v=AAAA"},
-	"user_change_request": UserChangeRequest{Op: UserGrant, Name: "al", Grant: Grant{Right: RightRead, Pattern: "eu.*"}},
-	"user_change_request_add": UserChangeRequest{Op: UserAdd, Name: "al", Credentials: []scram.Credential{
-		{Mechanism: scram.SHA256, Iterations: 8192, Salt: []byte{1}, StoredKey: bytes.Repeat([]byte{2}, 32), ServerKey: bytes.Repeat([]byte{3}, 32)},
-		{Mechanism: scram.SHA512, Iterations: 4096, Salt: []byte{4}, StoredKey: bytes.Repeat([]byte{5}, 64), ServerKey: bytes.Repeat([]byte{6}, 64)},
-	}},
-	"user_change_request_acl":               UserChangeRequest{Op: UserGrant, Name: "*", Grant: Grant{Right: RightCreate, Pattern: "eu.*", ACL: true}},
-	"user_change_request_delete_credential": UserChangeRequest{Op: UserDeleteCredential, Name: "al", Mechanism: scram.SHA512},
-	"user_change_response":                  UserChangeResponse{},
-	"users_request":                         UsersRequest{},
-	"users_response": UsersResponse{[]User{{
-		Name: "al", Grants: []Grant{{Right: RightRead, Pattern: "eu.*"}},
-		Tokens: []Token{{ID: HashToken("zue_example").ID(), Label: "ci", Created: 1000, Expires: 2000}},
-	}}},
-	"user_change_request_create_token": UserChangeRequest{
-		Op: UserCreateToken, Name: "al", TokenHash: HashToken("zue_example"), Token: Token{Label: "ci", Expires: 2000},
-	},
-	"user_change_request_revoke_token": UserChangeRequest{Op: UserRevokeToken, Name: "al", Token: Token{ID: "4d7563d3b599b2ff"}},
+	"login_request":  LoginRequest{"n,,n=al,r=xy"},
+	"login_response": LoginResponse{"v=AAAA"},
 }
 
 func TestGoldenFilesEncodeAndDecode(t *testing.T) {
@@ -229,10 +176,6 @@ func parse(f Frame) (any, error) {
 		return Parse[OffsetForTimeRequest](f.Payload)
 	case TypeOffsetForTimeResponse:
 		return Parse[OffsetForTimeResponse](f.Payload)
-	case TypeStatusRequest:
-		return Parse[StatusRequest](f.Payload)
-	case TypeStatusResponse:
-		return Parse[StatusResponse](f.Payload)
 	case TypeBarrierRequest:
 		return Parse[BarrierRequest](f.Payload)
 	case TypeBarrierResponse:
@@ -241,48 +184,16 @@ func parse(f Frame) (any, error) {
 		return Parse[ProducerRequest](f.Payload)
 	case TypeProducerResponse:
 		return Parse[ProducerResponse](f.Payload)
-	case TypeTransferRequest:
-		return Parse[TransferRequest](f.Payload)
-	case TypeTransferResponse:
-		return Parse[TransferResponse](f.Payload)
-	case TypeChainRequest:
-		return Parse[ChainRequest](f.Payload)
-	case TypeChainResponse:
-		return Parse[ChainResponse](f.Payload)
-	case TypeRemoveRequest:
-		return Parse[RemoveRequest](f.Payload)
-	case TypeRemoveResponse:
-		return Parse[RemoveResponse](f.Payload)
 	case TypeImportRequest:
 		return Parse[ImportRequest](f.Payload)
-	case TypeClaimBucketRequest:
-		return Parse[ClaimBucketRequest](f.Payload)
-	case TypeClaimBucketResponse:
-		return Parse[ClaimBucketResponse](f.Payload)
 	case TypeCallRequest:
 		return Parse[CallRequest](f.Payload)
 	case TypeCallResponse:
 		return Parse[CallResponse](f.Payload)
-	case TypeAddNodeRequest:
-		return Parse[AddNodeRequest](f.Payload)
-	case TypeAddNodeResponse:
-		return Parse[AddNodeResponse](f.Payload)
 	case TypePartitionAppendRequest:
 		return Parse[PartitionAppendRequest](f.Payload)
 	case TypePartitionReadRequest:
 		return Parse[PartitionReadRequest](f.Payload)
-	case TypeTopicChangeRequest:
-		return Parse[TopicChangeRequest](f.Payload)
-	case TypeTopicChangeResponse:
-		return Parse[TopicChangeResponse](f.Payload)
-	case TypeTopicsRequest:
-		return Parse[TopicsRequest](f.Payload)
-	case TypeTopicsResponse:
-		return Parse[TopicsResponse](f.Payload)
-	case TypeTrimRequest:
-		return Parse[TrimRequest](f.Payload)
-	case TypeTrimResponse:
-		return Parse[TrimResponse](f.Payload)
 	case TypeSnapshotRequest:
 		return Parse[SnapshotRequest](f.Payload)
 	case TypeSnapshotResponse:
@@ -295,14 +206,6 @@ func parse(f Frame) (any, error) {
 		return Parse[LoginRequest](f.Payload)
 	case TypeLoginResponse:
 		return Parse[LoginResponse](f.Payload)
-	case TypeUserChangeRequest:
-		return Parse[UserChangeRequest](f.Payload)
-	case TypeUserChangeResponse:
-		return Parse[UserChangeResponse](f.Payload)
-	case TypeUsersRequest:
-		return Parse[UsersRequest](f.Payload)
-	case TypeUsersResponse:
-		return Parse[UsersResponse](f.Payload)
 	case TypeRefusal:
 		return Parse[Refusal](f.Payload)
 	case TypeError:

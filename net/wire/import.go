@@ -6,9 +6,8 @@ import (
 )
 
 // ImportRequest appends batches with the offsets that they have in another system, all or none. Only an administrator may send it,
-// and only for topics that are being imported: see [TopicChange.Import]. The response is a [BatchAppendResponse] or an [Error].
+// and only for topics that are being imported. The response is a [BatchAppendResponse] or an [Error].
 type ImportRequest struct {
-	Log LogID
 	// Batches has 1 to [MaxAppendBatches] batches, with [MaxBatchBody] bytes together. A partition may have several, in order.
 	Batches []ImportBatch
 }
@@ -51,7 +50,6 @@ func (m ImportRequest) AppendTo(dst []byte) ([]byte, error) {
 }
 
 func (c *codec) importRequest(m *ImportRequest) {
-	c.log(&m.Log)
 	for i := range list(c, &m.Batches, "batches", 1, MaxAppendBatches, importBatchFixed) {
 		b := &m.Batches[i]
 		c.partition(&b.Partition)

@@ -40,7 +40,6 @@ func (c *codec) message(m any) {
 
 	case *PartitionAppendRequest:
 		c.t = TypePartitionAppendRequest
-		c.log(&m.Log)
 		c.partition(&m.Partition)
 		c.bytes(&m.Key, "key", MaxRecord, true)
 		c.bytes(&m.Value, "value", MaxRecord, false)
@@ -49,12 +48,10 @@ func (c *codec) message(m any) {
 		}
 	case *PartitionReadRequest:
 		c.t = TypePartitionReadRequest
-		c.log(&m.Log)
 		c.partition(&m.Partition)
 		c.uint64(&m.Offset, "offset")
 	case *BatchAppendRequest:
 		c.t = TypeBatchAppendRequest
-		c.log(&m.Log)
 		for i := range list(c, &m.Batches, "batches", 1, MaxAppendBatches, appendBatchFixed) {
 			c.appendBatch(&m.Batches[i])
 		}
@@ -75,7 +72,6 @@ func (c *codec) message(m any) {
 		}
 	case *FetchRequest:
 		c.t = TypeFetchRequest
-		c.log(&m.Log)
 		c.uint32(&m.MaxBytes, "max bytes")
 		c.uint32(&m.MinBytes, "min bytes")
 		c.uint32(&m.WaitMillis, "wait")
@@ -100,78 +96,30 @@ func (c *codec) message(m any) {
 	case *HelloRequest:
 		c.t = TypeHelloRequest
 		c.uint32(&m.Version, "version")
-		c.uint64((*uint64)(&m.Features), "features")
 		c.truncated(&m.Client, "client", MaxName)
-		c.bytes(&m.Credentials, "credentials", MaxCredentials, true)
 	case *HelloResponse:
 		c.t = TypeHelloResponse
 		c.uint32(&m.Version, "version")
-		c.uint64((*uint64)(&m.Features), "features")
 		c.truncated(&m.Server, "server", MaxName)
-		c.uint32(&m.MaxFrame, "maximum frame")
 	case *OffsetForTimeRequest:
 		c.t = TypeOffsetForTimeRequest
-		c.log(&m.Log)
 		c.uint32(&m.Partition, "partition")
 		c.int64(&m.Timestamp, "timestamp")
 	case *OffsetForTimeResponse:
 		c.t = TypeOffsetForTimeResponse
 		c.uint64(&m.Offset, "offset")
-	case *StatusRequest:
-		c.t = TypeStatusRequest
-		c.log(&m.Log)
-	case *StatusResponse:
-		c.t = TypeStatusResponse
-		c.bytes(&m.JSON, "status", MaxFrame, false)
 	case *BarrierRequest:
 		c.t = TypeBarrierRequest
-		c.log(&m.Log)
 		c.uint32(&m.Partition, "partition")
 	case *BarrierResponse:
 		c.t = TypeBarrierResponse
 		c.uint64(&m.End, "offset")
 	case *ProducerRequest:
 		c.t = TypeProducerRequest
-		c.log(&m.Log)
 	case *ProducerResponse:
 		c.t = TypeProducerResponse
 		c.int64(&m.ID, "id")
-		c.uint16(&m.Epoch, "epoch")
 
-	case *TransferRequest:
-		c.t = TypeTransferRequest
-		c.log(&m.Log)
-		c.uint16(&m.Node, "node")
-	case *TransferResponse:
-		c.t = TypeTransferResponse
-		c.uint16(&m.Node, "node")
-	case *ChainRequest:
-		c.t = TypeChainRequest
-		c.log(&m.Log)
-		c.uint64(&m.Offset, "offset")
-	case *ChainResponse:
-		c.t = TypeChainResponse
-		c.uint64(&m.Index, "index")
-		c.uint64(&m.Term, "term")
-		c.uint64(&m.First, "first offset")
-		c.uint64(&m.Next, "next offset")
-		c.uint64(&m.Chain, "chain")
-	case *RemoveRequest:
-		c.t = TypeRemoveRequest
-		c.log(&m.Log)
-		for i := range list(c, &m.Nodes, "nodes", 1, MaxNodes, 2) {
-			c.uint16(&m.Nodes[i], "node")
-		}
-	case *RemoveResponse:
-		c.t = TypeRemoveResponse
-	case *AddNodeRequest:
-		c.t = TypeAddNodeRequest
-		c.log(&m.Log)
-		c.uint16(&m.Node, "node")
-		c.text(&m.Address, "address", MaxAddress)
-		c.text(&m.Leader, "leader's address", MaxAddress)
-	case *AddNodeResponse:
-		c.t = TypeAddNodeResponse
 	case *CallRequest:
 		c.t = TypeCallRequest
 		c.text(&m.Operation, "operation", MaxName)
@@ -179,53 +127,9 @@ func (c *codec) message(m any) {
 	case *CallResponse:
 		c.t = TypeCallResponse
 		c.bytes(&m.Result, "result", MaxCallJSON, false)
-	case *ClaimBucketRequest:
-		c.t = TypeClaimBucketRequest
-		c.log(&m.Log)
-		c.bool(&m.AcceptLoss, "accept loss")
-	case *ClaimBucketResponse:
-		c.t = TypeClaimBucketResponse
-
-	case *TopicChangeRequest:
-		c.t = TypeTopicChangeRequest
-		c.log(&m.Log)
-		for i := range list(c, &m.Changes, "changes", 1, MaxTopics, topicChangeFixed) {
-			c.topicChange(&m.Changes[i])
-		}
-	case *TopicChangeResponse:
-		c.t = TypeTopicChangeResponse
-		for i := range list(c, &m.Errors, "changes", 1, MaxTopics, partErrorFixed) {
-			c.partError(&m.Errors[i])
-		}
-	case *TopicsRequest:
-		c.t = TypeTopicsRequest
-		c.log(&m.Log)
-		c.bool(&m.Usage, "usage")
-		for i := range list(c, &m.Names, "names", 0, MaxTopics, lengthSize) {
-			c.truncated(&m.Names[i], "name", MaxTopicName)
-		}
-		c.truncated(&m.After, "after", MaxTopicName)
-		if m.After != "" && len(m.Names) > 0 {
-			c.fail("names together with a name to start after")
-		}
-	case *TopicsResponse:
-		c.t = TypeTopicsResponse
-		c.bool(&m.More, "more")
-		for i := range list(c, &m.Topics, "topics", 0, MaxFrame, topicFixed) {
-			c.topic(&m.Topics[i])
-		}
-	case *TrimRequest:
-		c.t = TypeTrimRequest
-		c.log(&m.Log)
-		c.partition(&m.Partition)
-		c.uint64(&m.Before, "before")
-	case *TrimResponse:
-		c.t = TypeTrimResponse
-		c.uint64(&m.First, "offset")
 
 	case *SnapshotRequest:
 		c.t = TypeSnapshotRequest
-		c.log(&m.Log)
 	case *SnapshotResponse:
 		c.t = TypeSnapshotResponse
 		c.uint64(&m.End, "end offset")
@@ -236,7 +140,6 @@ func (c *codec) message(m any) {
 		}
 	case *SnapshotReadRequest:
 		c.t = TypeSnapshotReadRequest
-		c.log(&m.Log)
 		c.uint32(&m.File, "file")
 		c.uint64(&m.Offset, "offset")
 		c.uint32(&m.Length, "length")
@@ -252,18 +155,6 @@ func (c *codec) message(m any) {
 	case *LoginResponse:
 		c.t = TypeLoginResponse
 		c.text(&m.Message, "message", MaxLoginMessage)
-	case *UserChangeRequest:
-		c.t = TypeUserChangeRequest
-		c.userChange(m)
-	case *UserChangeResponse:
-		c.t = TypeUserChangeResponse
-	case *UsersRequest:
-		c.t = TypeUsersRequest
-	case *UsersResponse:
-		c.t = TypeUsersResponse
-		for i := range list(c, &m.Users, "users", 0, MaxUsers, lengthSize+2*countSize) {
-			c.user(&m.Users[i])
-		}
 
 	case *PeerHello:
 		c.t = TypePeerHello
@@ -297,8 +188,6 @@ func (c *codec) message(m any) {
 		panic("wire: the Go type is not a message")
 	}
 }
-
-func (c *codec) log(v *LogID) { c.uint32((*uint32)(v), "log") }
 
 // partition encodes or parses the number of a partition, which cannot be [WholeLog].
 func (c *codec) partition(v *uint32) {

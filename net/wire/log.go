@@ -12,46 +12,29 @@ const (
 
 	// MaxName is the maximum length of [HelloRequest.Client] and [HelloResponse.Server].
 	MaxName = 255
-
-	// MaxCredentials is the maximum length of [HelloRequest.Credentials].
-	MaxCredentials = 4 << 10
 )
-
-// LogID is the number of a log on a server. The only log is 0.
-type LogID uint32
 
 // WholeLog in place of a partition's number means all records of the log. Their offsets are global offsets.
 const WholeLog uint32 = 0xFFFFFFFF
-
-// Features has one bit for each optional feature of a client or server. None is defined yet; unknown bits must be
-// ignored.
-type Features uint64
 
 // HelloRequest introduces a client, which then gets each [Refusal] instead of an [Error], and learns the protocol
 // version of the server. It is optional, and the first message of a connection. The response is a [HelloResponse] or an
 // [Error].
 type HelloRequest struct {
-	Version  uint32 // the highest version that the client supports
-	Features Features
+	Version uint32 // the highest version that the client supports
 	// Client is the client's name and version for the server's log: UTF-8, at most [MaxName] bytes.
 	Client string
-	// Credentials authenticate the client: at most [MaxCredentials] bytes, or nil. Servers ignore them today.
-	Credentials []byte
 }
 
 // HelloResponse answers a [HelloRequest].
 type HelloResponse struct {
-	Version  uint32 // the version that both support
-	Features Features
-	Server   string // the server's name and version, at most [MaxName] bytes
-	// MaxFrame is the maximum of the length field that the server accepts.
-	MaxFrame uint32
+	Version uint32 // the version that both support
+	Server  string // the server's name and version, at most [MaxName] bytes
 }
 
 // OffsetForTimeRequest asks for the first record whose timestamp is at or after a time. The response is an
 // [OffsetForTimeResponse] or an [Error].
 type OffsetForTimeRequest struct {
-	Log       LogID
 	Partition uint32 // or [WholeLog]
 	Timestamp int64  // milliseconds since the Unix epoch
 }
@@ -61,19 +44,9 @@ type OffsetForTimeResponse struct {
 	Offset uint64 // the end offset of the partition if no record matches
 }
 
-// StatusRequest asks for the state of a server, its log and its cluster. The response is a [StatusResponse] or an
-// [Error].
-type StatusRequest struct{ Log LogID }
-
-// StatusResponse answers a [StatusRequest].
-type StatusResponse struct {
-	JSON []byte // an object: see [Status]
-}
-
 // BarrierRequest asks for an end offset that includes every record of a partition that was acknowledged before the
 // request was sent. The response is a [BarrierResponse] or an [Error].
 type BarrierRequest struct {
-	Log       LogID
 	Partition uint32 // or [WholeLog]
 }
 
@@ -81,13 +54,12 @@ type BarrierRequest struct {
 type BarrierResponse struct{ End uint64 }
 
 // ProducerRequest asks for a new producer id. The response is a [ProducerResponse] or an [Error].
-type ProducerRequest struct{ Log LogID }
+type ProducerRequest struct{}
 
-// ProducerResponse answers a [ProducerRequest]. A producer writes the id, the epoch and sequence numbers from 0 into
+// ProducerResponse answers a [ProducerRequest]. A producer writes the id, the epoch 0 and sequence numbers from 0 into
 // the headers of its batches. Then it can retry a batch without storing it twice.
 type ProducerResponse struct {
-	ID    int64
-	Epoch uint16
+	ID int64
 }
 
 // Refusal is an [Error] for a client that has sent a [HelloRequest]. It can name the leader, for which the original
@@ -96,11 +68,8 @@ type Refusal Error
 
 const maxRefusalMessage = MaxFrame - typeSize - codeSize - 2*lengthSize - MaxName
 
-// AppendTo appends the frame to dst and returns the longer slice. It truncates a long name or long credentials.
-func (m HelloRequest) AppendTo(dst []byte) []byte {
-	m.Credentials = m.Credentials[:min(len(m.Credentials), MaxCredentials)]
-	return appendFrame(dst, &m)
-}
+// AppendTo appends the frame to dst and returns the longer slice. It truncates a long name.
+func (m HelloRequest) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
 // AppendTo appends the frame to dst and returns the longer slice. It truncates a long name.
 func (m HelloResponse) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
@@ -110,12 +79,6 @@ func (m OffsetForTimeRequest) AppendTo(dst []byte) []byte { return appendFrame(d
 
 // AppendTo appends the frame to dst and returns the longer slice.
 func (m OffsetForTimeResponse) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
-
-// AppendTo appends the frame to dst and returns the longer slice.
-func (m StatusRequest) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
-
-// AppendTo appends the frame to dst and returns the longer slice. The JSON must fit in a frame.
-func (m StatusResponse) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
 // AppendTo appends the frame to dst and returns the longer slice.
 func (m BarrierRequest) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }

@@ -49,48 +49,31 @@ func TestParseRefusesMalformedPayloads(t *testing.T) {
 		{"long nonce", TypePeerChallenge, "vers11" + i32(33) + strings.Repeat("n", 33), "nonce of length 33: must be at most 32"},
 		{"half a proof", TypePeerProof, i32(16) + strings.Repeat("p", 16), "proof of length 16: must be 0 or 32"},
 		{"trailing bytes", TypePeerWelcome, "X", "1 bytes too many"},
-		{"half a node", TypeTransferRequest, "log1n", "payload ends in the node"},
-		{"trailing bytes", TypeRemoveRequest, "log1" + i32(1) + "noX", "1 bytes too many"},
-		{"no node", TypeRemoveRequest, "log1" + i32(0), "0 nodes: must be 1 to 31"},
-		{"no leader's address", TypeAddNodeRequest, "log1no" + i32(1) + "a", "payload ends in the length of the leader's address"},
-		{"no chain", TypeChainResponse, strings.Repeat("8 bytes.", 4), "payload ends in the chain"},
-		{"trailing bytes", TypeAddNodeResponse, "X", "1 bytes too many"},
-		{"half a list", TypeBatchAppendRequest, "log1", "payload ends in the number of batches"},
-		{"no batch", TypeBatchAppendRequest, "log1" + i32(0), "0 batches: must be 1 to 1000"},
-		{"too many batches", TypeBatchAppendRequest, "log1" + i32(1001), "1001 batches: must be 1 to 1000"},
-		{"batches beyond the payload", TypeBatchAppendRequest, "log1" + i32(2) + strings.Repeat("b", 41), "2 batches, but 41 bytes follow"},
-		{"batch for the whole log", TypeBatchAppendRequest, "log1" + i32(1) + whole + strings.Repeat("b", 17), "partition is 4294967295, which means the whole log"},
-		{"end offset without a condition", TypeBatchAppendRequest, "log1" + i32(1) + "part\x00" + "8 bytes." + "sum4" + i32(0), "end offset without a condition"},
-		{"bodies too large", TypeBatchAppendRequest, "log1" + i32(2) + strings.Repeat("part\x00"+strings.Repeat("\x00", 8)+"sum4"+i32(MaxFrame/2+1)+strings.Repeat("b", MaxFrame/2+1), 2), "bodies of 10485762 bytes: must have at most 10485760"},
-		{"record for the whole log", TypePartitionAppendRequest, "log1" + whole + i32(-1) + i32(0), "partition is 4294967295, which means the whole log"},
-		{"record too large", TypePartitionAppendRequest, "log1" + i32(0) + i32(1) + "k" + i32(MaxRecord) + strings.Repeat("v", MaxRecord), "record of 10485752 bytes: must have at most 10485751"},
-		{"no partition", TypeFetchRequest, "log1" + "max4min4wait\x00" + i32(0), "0 partitions: must be 1 to 10000"},
-		{"too many partitions", TypeFetchRequest, "log1" + "max4min4wait\x00" + i32(10001), "10001 partitions: must be 1 to 10000"},
-		{"whole log in order", TypeFetchRequest, "log1" + "max4min4wait\x01" + i32(1) + whole + "8 bytes.", "the whole log or a repeated partition, with the flag in order"},
-		{"a partition twice in order", TypeFetchRequest, "log1" + "max4min4wait\x01" + i32(2) + entry + entry, "the whole log or a repeated partition, with the flag in order"},
-		{"whole log and a partition", TypeFetchRequest, "log1" + "max4min4wait\x00" + i32(2) + entry + whole + "8 bytes.", "the whole log together with partitions"},
+		{"half a list", TypeBatchAppendRequest, "", "payload ends in the number of batches"},
+		{"no batch", TypeBatchAppendRequest, i32(0), "0 batches: must be 1 to 1000"},
+		{"too many batches", TypeBatchAppendRequest, i32(1001), "1001 batches: must be 1 to 1000"},
+		{"batches beyond the payload", TypeBatchAppendRequest, i32(2) + strings.Repeat("b", 41), "2 batches, but 41 bytes follow"},
+		{"batch for the whole log", TypeBatchAppendRequest, i32(1) + whole + strings.Repeat("b", 17), "partition is 4294967295, which means the whole log"},
+		{"end offset without a condition", TypeBatchAppendRequest, i32(1) + "part\x00" + "8 bytes." + "sum4" + i32(0), "end offset without a condition"},
+		{"bodies too large", TypeBatchAppendRequest, i32(2) + strings.Repeat("part\x00"+strings.Repeat("\x00", 8)+"sum4"+i32(MaxFrame/2+1)+strings.Repeat("b", MaxFrame/2+1), 2), "bodies of 10485762 bytes: must have at most 10485760"},
+		{"record for the whole log", TypePartitionAppendRequest, whole + i32(-1) + i32(0), "partition is 4294967295, which means the whole log"},
+		{"record too large", TypePartitionAppendRequest, i32(0) + i32(1) + "k" + i32(MaxRecord) + strings.Repeat("v", MaxRecord), "record of 10485752 bytes: must have at most 10485751"},
+		{"no partition", TypeFetchRequest, "max4min4wait\x00" + i32(0), "0 partitions: must be 1 to 10000"},
+		{"too many partitions", TypeFetchRequest, "max4min4wait\x00" + i32(10001), "10001 partitions: must be 1 to 10000"},
+		{"whole log in order", TypeFetchRequest, "max4min4wait\x01" + i32(1) + whole + "8 bytes.", "the whole log or a repeated partition, with the flag in order"},
+		{"a partition twice in order", TypeFetchRequest, "max4min4wait\x01" + i32(2) + entry + entry, "the whole log or a repeated partition, with the flag in order"},
+		{"whole log and a partition", TypeFetchRequest, "max4min4wait\x00" + i32(2) + entry + whole + "8 bytes.", "the whole log together with partitions"},
 		{"no partition", TypeFetchResponse, i32(0), "0 partitions: must be 1 to 10000"},
-		{"code without a message", TypeTopicChangeResponse, i32(1) + "\x16" + i32(-1), "unknown_topic without a message"},
-		{"message too long", TypeTopicChangeResponse, i32(1) + "\x16" + i32(1001) + strings.Repeat("m", 1001), "message of length 1001: must be at most 1000"},
-		{"unknown operation", TypeTopicChangeRequest, "log1" + i32(1) + "\x05" + i32(1) + i32(0) + i32(0), "operation is 5: must be 1 to 4"},
-		{"partitions of a topic to delete", TypeTopicChangeRequest, "log1" + i32(1) + "\x02" + i32(1) + i32(0) + i32(0), "number of partitions with operation 2"},
-		{"settings of a topic to grow", TypeTopicChangeRequest, "log1" + i32(1) + "\x03" + i32(1) + i32(0) + i32(1) + i32(0) + i32(-1), "settings with operation 3"},
-		{"too many settings", TypeTopicChangeRequest, "log1" + i32(1) + "\x04" + i32(0) + i32(0) + i32(65), "65 settings: must be 0 to 64"},
-		{"empty value", TypeTopicChangeRequest, "log1" + i32(1) + "\x04" + i32(0) + i32(0) + i32(1) + i32(0) + i32(0), "value of the setting is empty: the length must be -1 for the default"},
-		{"long value", TypeTopicChangeRequest, "log1" + i32(1) + "\x04" + i32(0) + i32(0) + i32(1) + i32(0) + i32(101) + strings.Repeat("v", 101), "value of the setting of length 101: must be at most 100"},
-		{"import that grows a topic", TypeTopicChangeRequest, "log1" + i32(1) + "\x83" + i32(1) + i32(0) + i32(0), "import with operation 3"},
-		{"long source", TypeTopicChangeRequest, "log1" + i32(1) + "\x81" + i32(1) + i32(0) + i32(0) + i32(101) + strings.Repeat("s", 101), "source of length 101: must be at most 100"},
-		{"no batch", TypeImportRequest, "log1" + i32(0), "0 batches: must be 1 to 1000"},
-		{"batch for the whole log", TypeImportRequest, "log1" + i32(1) + whole + strings.Repeat("b", 24), "partition is 4294967295, which means the whole log"},
-		{"offset before the end", TypeImportRequest, "log1" + i32(1) + "part" + i32(7) + i32(0) + i32(6) + i32(0) + "sum4" + i32(0), "offset 6: must be at least the end offset 7"},
-		{"trim of the whole log", TypeTrimRequest, "log1" + whole + "8 bytes.", "partition is 4294967295, which means the whole log"},
+		{"code without a message", TypeFetchResponse, i32(1) + entry + "8 bytes." + "\x16" + i32(-1) + entry, "unknown_topic without a message"},
+		{"message too long", TypeFetchResponse, i32(1) + entry + "8 bytes." + "\x16" + i32(1001) + strings.Repeat("m", 1001) + entry, "message of length 1001: must be at most 1000"},
+		{"no batch", TypeImportRequest, i32(0), "0 batches: must be 1 to 1000"},
+		{"batch for the whole log", TypeImportRequest, i32(1) + whole + strings.Repeat("b", 24), "partition is 4294967295, which means the whole log"},
+		{"offset before the end", TypeImportRequest, i32(1) + "part" + i32(7) + i32(0) + i32(6) + i32(0) + "sum4" + i32(0), "offset 6: must be at least the end offset 7"},
 		{"no files", TypeSnapshotResponse, "8 bytes." + i32(0), "0 files: must be 1 to 130000"},
 		{"files beyond the payload", TypeSnapshotResponse, "8 bytes." + i32(130_000) + strings.Repeat("f", 40), "130000 files, but 40 bytes follow"},
 		{"long name of a file", TypeSnapshotResponse, "8 bytes." + i32(1) + i32(41) + strings.Repeat("n", 57), "name of length 41: must be at most 40"},
-		{"read too large", TypeSnapshotReadRequest, "log1" + "file" + "8 bytes." + i32(4<<20+1), "length 4194305: must be at most 4194304"},
-		{"names and after", TypeTopicsRequest, "log1\x00" + i32(1) + i32(1) + "a" + i32(1) + "b", "names together with a name to start after"},
-		{"name not UTF-8", TypeTopicsRequest, "log1\x00" + i32(1) + i32(1) + "\xff" + i32(0), "name is not UTF-8"},
-		{"partitions beyond the payload", TypeTopicsResponse, "\x00" + i32(1) + i32(1) + "a" + i32(2) + strings.Repeat("p", 28), "2 partitions, but 28 bytes follow"},
+		{"read too large", TypeSnapshotReadRequest, "file" + "8 bytes." + i32(4<<20+1), "length 4194305: must be at most 4194304"},
+		{"name not UTF-8", TypeCallRequest, i32(1) + "\xff" + i32(0), "operation is not UTF-8"},
 	} {
 		t.Run(c.typ.String()+" "+c.name, func(t *testing.T) {
 			_, err := parse(Frame{Type: c.typ, Payload: []byte(c.payload)})
@@ -174,18 +157,14 @@ func TestLargestFrames(t *testing.T) {
 	require.ErrorAs(t, err, new(*RecordSizeError))
 }
 
-// Long names and messages are truncated, so that the largest lists fit in a frame.
+// Long messages are truncated, so that the largest list fits in a frame. So does the largest call.
 func TestLargestLists(t *testing.T) {
-	long := strings.Repeat("x", MaxTopicName+1)
-	changes, answer := make([]TopicChange, MaxTopics), TopicChangeResponse{make([]*Error, MaxTopics)}
-	request, fetched := TopicsRequest{Names: make([]string, MaxTopics)}, FetchResponse{make([]FetchedPartition, MaxFetchPartitions)}
-	for i := range MaxTopics {
-		changes[i] = TopicChange{Op: CreateTopic, Partitions: 1, Name: long}
-		answer.Errors[i] = &Error{Message: long}
-		request.Names[i] = long
-		fetched.Partitions[i].Error = answer.Errors[i]
+	long := strings.Repeat("x", MaxPartMessage+1)
+	fetched := FetchResponse{make([]FetchedPartition, MaxFetchPartitions)}
+	for i := range fetched.Partitions {
+		fetched.Partitions[i].Error = &Error{Message: long}
 	}
-	for _, m := range []any{TopicChangeRequest{Changes: changes}, answer, request, fetched} {
+	for _, m := range []any{fetched, CallRequest{long[:MaxName], make([]byte, MaxCallJSON)}} {
 		frame := encode(t, m)
 		typ := Type(frame[HeaderSize])
 		require.LessOrEqual(t, len(frame)-HeaderSize, typ.limit(MaxPeerFrame))
@@ -265,6 +244,8 @@ func TestCodes(t *testing.T) {
 		{CodeTLSRequired, 0x1B, "tls_required", false},
 		{CodeInvalidUser, 0x1C, "invalid_user", false},
 		{CodeUnknownUser, 0x1D, "unknown_user", false},
+		{CodeUnknownGroup, 0x1E, "unknown_group", false},
+		{CodeGroupNotEmpty, 0x1F, "group_not_empty", false},
 		{Code(0x42), 0x42, "code 0x42", true},
 	} {
 		require.EqualValues(t, c.num, c.code, c.name)

@@ -19,6 +19,9 @@ const (
 	// PeerHeaderSize is the size of the header of a frame between nodes, see [SealPeerFrame].
 	PeerHeaderSize = HeaderSize + typeSize
 
+	// MaxAddress is the maximum length of a node's address: the longest host name, and a port.
+	MaxAddress = 253 + 6
+
 	// MinNonce and MaxNonce are the minimum and maximum length of a nonce.
 	MinNonce = 16
 	MaxNonce = 32

@@ -11,9 +11,7 @@ const (
 
 // SnapshotRequest asks for the files of the node's log at this moment. They stay readable on this connection only, until
 // it is closed, or until the next SnapshotRequest. The response is an [Error], or a [SnapshotResponse], which others may follow.
-type SnapshotRequest struct {
-	Log LogID
-}
+type SnapshotRequest struct{}
 
 // SnapshotResponse describes the files of a snapshot.
 type SnapshotResponse struct {
@@ -36,7 +34,6 @@ type SnapshotFile struct {
 // SnapshotReadRequest asks for a part of a file of the last snapshot on this connection. The response is a
 // [SnapshotReadResponse] or an [Error].
 type SnapshotReadRequest struct {
-	Log    LogID
 	File   uint32 // its position in the files of all [SnapshotResponse] frames
 	Offset uint64 // of the first byte
 	Length uint32 // at most [MaxSnapshotRead]

@@ -23,6 +23,7 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/server/internal/local"
@@ -210,7 +211,7 @@ func (d *dev) start(ctx context.Context) error {
 	d.client.Dial = func(ctx context.Context, address string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "tcp", cmp.Or(d.cluster.Routes[address], address))
 	}
-	d.client.User, d.client.Password = wire.KeyUser(d.cluster.Secret), d.cluster.Secret
+	d.client.User, d.client.Password = api.KeyUser(d.cluster.Secret), d.cluster.Secret
 	if d.useTLS {
 		if err := d.writeCertificates(); err != nil {
 			return err

@@ -13,6 +13,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/backup"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/server"
@@ -41,7 +42,7 @@ func startIn(t *testing.T, dir, bucketDir string) running {
 func connectTo(t *testing.T, m *server.Member, dir string) running {
 	keys, err := server.ReadSecrets(filepath.Join(dir, server.AdminKeyFile))
 	require.NoError(t, err)
-	c, err := client.Dial(t.Context(), []string{m.Addr().String()}, client.Options{User: wire.KeyUser(keys[0]), Password: keys[0]})
+	c, err := client.Dial(t.Context(), []string{m.Addr().String()}, client.Options{User: api.KeyUser(keys[0]), Password: keys[0]})
 	require.NoError(t, err)
 	t.Cleanup(func() { c.Close() })
 	return running{c, t, m}
@@ -91,7 +92,7 @@ func (s running) accepts(user, password string) bool {
 	return err == nil
 }
 
-func (s running) users() []wire.User {
+func (s running) users() []api.User {
 	users, err := s.Users(s.t.Context())
 	require.NoError(s.t, err)
 	return users
@@ -139,7 +140,7 @@ func fails(t *testing.T, args ...string) string {
 type revocations struct {
 	dir, bucket, backups, archive string
 	withoutUsers, beforeDeletion  string // base backups
-	older, newest                 []wire.User
+	older, newest                 []api.User
 }
 
 func newRevocations(t *testing.T) *revocations {
@@ -150,7 +151,7 @@ func newRevocations(t *testing.T) *revocations {
 	for _, name := range []string{"root", "leaver", "app"} {
 		require.NoError(t, s.AddUser(ctx, name, "old password"))
 	}
-	grant := wire.Grant{Right: wire.RightWrite, Pattern: "*"}
+	grant := api.Grant{Right: api.RightWrite, Pattern: "*"}
 	require.NoError(t, s.Grant(ctx, "app", grant))
 	_, token, err := s.CreateToken(ctx, "root", client.TokenOptions{})
 	require.NoError(t, err)

@@ -22,7 +22,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/units"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/server/internal/local"
 	"github.com/zue-log/zue/storage"
@@ -47,7 +47,7 @@ type topic struct {
 
 type user struct {
 	name, password string
-	grants         []wire.Grant
+	grants         []api.Grant
 }
 
 // Nodes sets the number of nodes, from 1 to 9. The default is 1.
@@ -60,7 +60,7 @@ func Topic(name string, partitions int) Option {
 
 // User adds a user, and with that makes all clients log in. As in every cluster, the first user is an administrator, so it takes
 // no grants. Further users have only the rights of their grants.
-func User(name, password string, grants ...wire.Grant) Option {
+func User(name, password string, grants ...api.Grant) Option {
 	return func(c *config) { c.users = append(c.users, user{name, password, grants}) }
 }
 
@@ -125,7 +125,7 @@ func (c *Cluster) populate(cfg config) error {
 	defer cancel()
 	var login client.Options
 	if len(cfg.users) > 0 { // a login takes some milliseconds
-		login.User, login.Password = wire.KeyUser(c.local.Secret), c.local.Secret
+		login.User, login.Password = api.KeyUser(c.local.Secret), c.local.Secret
 	}
 	admin, err := client.Dial(ctx, c.Addrs(), login)
 	if err != nil {

@@ -19,7 +19,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
 	zue "github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server"
 )
 
@@ -42,7 +42,7 @@ var withUsers = &setup{
 		text, err := os.ReadFile(filepath.Join(dir, server.AdminKeyFile))
 		require.NoError(t, err)
 		key := strings.TrimSpace(string(text))
-		c, err := zue.Dial(t.Context(), []string{address}, zue.Options{User: wire.KeyUser(key), Password: key})
+		c, err := zue.Dial(t.Context(), []string{address}, zue.Options{User: api.KeyUser(key), Password: key})
 		require.NoError(t, err)
 		defer c.Close()
 		require.NoError(t, c.AddUser(t.Context(), "root", password))

@@ -15,7 +15,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/authority"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 )
 
 // read returns a file of the operator.
@@ -32,11 +32,11 @@ func (o *operator) keyLogin(t *testing.T) client.Options {
 	config := &tls.Config{RootCAs: x509.NewCertPool()}
 	require.True(t, config.RootCAs.AppendCertsFromPEM(o.read(t, "zue-tls/ca.pem")))
 	secret := strings.TrimSpace(string(o.read(t, "zue.secret")))
-	return client.Options{TLS: config, User: wire.KeyUser(secret), Password: secret}
+	return client.Options{TLS: config, User: api.KeyUser(secret), Password: secret}
 }
 
 // security asks the server on a machine for its status.
-func (h *host) security(t *testing.T, login client.Options) wire.SecurityStatus {
+func (h *host) security(t *testing.T, login client.Options) api.SecurityStatus {
 	t.Helper()
 	login.NoRetry = true
 	c, err := client.Dial(t.Context(), []string{h.address + ":9000"}, login)

@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/tests/harness"
 )
@@ -80,8 +81,8 @@ var attacks = map[string]attack{
 	"blocking fetches of small batches": flood(wire.FetchRequest{MaxBytes: 1 << 31, MinBytes: 1 << 31, WaitMillis: 1 << 31, Partitions: partitions(1, 1000)}),
 	"fetches in order":                  flood(wire.FetchRequest{MaxBytes: 1 << 31, InOrder: true, Partitions: partitions(1, 1000)}),
 	"fetches of unknown partitions":     flood(wire.FetchRequest{MaxBytes: 1 << 31, Partitions: partitions(1_000_000, wire.MaxFetchPartitions)}),
-	"refused changes":                   flood(wire.TopicChangeRequest{Changes: slices.Repeat([]wire.TopicChange{{Op: wire.DeleteTopic}}, 7000)}),
-	"descriptions of large topics":      flood(wire.TopicsRequest{Usage: true, Names: slices.Repeat([]string{"large"}, 100)}),
+	"refused changes":                   floodCalls(api.ChangeTopics, api.TopicChanges{Changes: slices.Repeat([]api.TopicChange{{Op: api.DeleteTopic}}, 7000)}),
+	"descriptions of large topics":      floodCalls(api.LookUpTopics, api.TopicLookup{Usage: true, Names: slices.Repeat([]string{"large"}, 100)}),
 	"half closed": func(c net.Conn, _ *rand.Rand) {
 		_, _ = c.Write(appendFrame(nil, []byte("y"))[:5])
 		_ = c.(*net.TCPConn).CloseWrite()
@@ -98,6 +99,14 @@ func flood(m interface{ AppendTo([]byte) []byte }) attack {
 			}
 		}
 	}
+}
+
+func floodCalls[A, R any](op api.Op[A, R], argument A) attack {
+	m, err := op.Request(argument)
+	if err != nil {
+		panic(err)
+	}
+	return flood(m)
 }
 
 // partitions returns count partitions with consecutive numbers.

@@ -24,7 +24,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/authority"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/tests/harness"
 )
@@ -473,7 +473,7 @@ func leaveCutFile(t *testing.T, o *server.MemberOptions) {
 func guessPasswords(s *scene) func() {
 	keys, err := server.ReadSecrets(filepath.Join(s.nodes[0].Dir, server.AdminKeyFile))
 	require.NoError(s.t, err)
-	require.NoError(s.t, s.dial(client.Options{User: wire.KeyUser(keys[0]), Password: keys[0]}).AddUser(s.t.Context(), "root", "password"))
+	require.NoError(s.t, s.dial(client.Options{User: api.KeyUser(keys[0]), Password: keys[0]}).AddUser(s.t.Context(), "root", "password"))
 	s.login = "root:password@"
 	var guesses sync.WaitGroup
 	defer guesses.Wait()

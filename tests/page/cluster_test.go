@@ -20,7 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/zuetest"
 	"github.com/zue-log/zue/tests/harness"
 )
@@ -47,7 +47,7 @@ type cluster struct {
 func startCluster(t *testing.T, options ...zuetest.Option) *cluster {
 	t.Helper()
 	options = append(options, zuetest.Nodes(3), zuetest.Topic("orders", 3), zuetest.User("root", password),
-		zuetest.User("clerk", password, wire.Grant{Right: wire.RightRead, Pattern: "orders"}, wire.Grant{Right: wire.RightWrite, Pattern: "inbox*"}))
+		zuetest.User("clerk", password, api.Grant{Right: api.RightRead, Pattern: "orders"}, api.Grant{Right: api.RightWrite, Pattern: "inbox*"}))
 	c := &cluster{Cluster: zuetest.Start(t, options...), t: t}
 	c.follower = c.Leader()%3 + 1
 	var err error

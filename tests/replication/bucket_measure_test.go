@@ -23,7 +23,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/repository"
 	"github.com/zue-log/zue/tests/harness"
@@ -171,7 +171,7 @@ func TestRequestsToBucket(t *testing.T) {
 	s3 := startRemote(t)
 	c := startSingle(t, nil, "--bucket", s3.Location("zue"))
 	u := &uploading{c, s3, "zue"}
-	u.awaitBucket("the first base", func(b *wire.BucketStatus) bool { return b.NewestBase > 0 })
+	u.awaitBucket("the first base", func(b *api.BucketStatus) bool { return b.NewestBase > 0 })
 	before := s3.Requests.Load()
 	produceAt(t, c.nodes[0], 1, duration)
 	seen := s3.Requests.Load() - before
@@ -192,7 +192,7 @@ func TestAgeOfUpload(t *testing.T) {
 	c := newDirectCluster(t, "--bucket", s3.Location("zue"))
 	c.waitHealthy()
 	u, direct := &uploading{c, s3, "zue"}, s3.Direct("zue")
-	u.awaitBucket("the first base", func(b *wire.BucketStatus) bool { return b.NewestBase > 0 })
+	u.awaitBucket("the first base", func(b *api.BucketStatus) bool { return b.NewestBase > 0 })
 	s3.SetFaults(func(*http.Request) seaweed.Fault { return seaweed.Fault{Delay: 30 * time.Millisecond} })
 	ctx, stop := context.WithCancel(t.Context())
 	var watcher sync.WaitGroup
@@ -210,8 +210,8 @@ func TestAgeOfUpload(t *testing.T) {
 		}
 	})
 	for range 5 {
-		u.awaitBucket("a piece", func(b *wire.BucketStatus) bool { return b.LagSeconds < 5 })
-		u.awaitBucket("the next piece", func(b *wire.BucketStatus) bool { return b.LagSeconds > 9.7 })
+		u.awaitBucket("a piece", func(b *api.BucketStatus) bool { return b.LagSeconds < 5 })
+		u.awaitBucket("the next piece", func(b *api.BucketStatus) bool { return b.LagSeconds > 9.7 })
 		leader := c.leader()
 		leader.Kill()
 		c.leader()

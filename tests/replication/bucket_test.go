@@ -25,6 +25,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/tests/harness"
 	"github.com/zue-log/zue/tests/harness/seaweed"
@@ -48,7 +49,7 @@ func newUploading(t *testing.T, s3 *seaweed.Server, prefix string, nodes int, fl
 }
 
 // awaitBucket waits until the leader's status of the bucket satisfies a condition.
-func (u *uploading) awaitBucket(what string, holds func(*wire.BucketStatus) bool) {
+func (u *uploading) awaitBucket(what string, holds func(*api.BucketStatus) bool) {
 	u.t.Helper()
 	u.eventually(what, func() error {
 		st, err := u.leader().status()
@@ -64,7 +65,7 @@ func (u *uploading) awaitUpload() {
 	u.t.Helper()
 	end, err := u.dial().Log().Barrier(u.t.Context())
 	require.NoError(u.t, err)
-	u.awaitBucket("the upload", func(b *wire.BucketStatus) bool { return b.EndOffset >= end && !b.NeedsBase })
+	u.awaitBucket("the upload", func(b *api.BucketStatus) bool { return b.EndOffset >= end && !b.NeedsBase })
 }
 
 // loseDisks kills all nodes, and deletes their data.
@@ -197,7 +198,7 @@ func testAllDisksLost(t *testing.T, s3 *seaweed.Server, prefix string) {
 		u.waitHealthy()
 	}
 	began := time.Now().UnixMilli()
-	u.awaitBucket("a new base", func(b *wire.BucketStatus) bool { return b.NewestBase > began })
+	u.awaitBucket("a new base", func(b *api.BucketStatus) bool { return b.NewestBase > began })
 	s3.SetFaults(func(r *http.Request) seaweed.Fault {
 		if r.Method == http.MethodPost || r.Method == http.MethodDelete { // without deletions, the next moment stays restorable on a slow machine
 			return seaweed.Fault{Status: 403}
@@ -265,7 +266,7 @@ func testBucketFaults(t *testing.T, s3 *seaweed.Server, prefix string) {
 	u.awaitUpload()
 	for _, fault := range []seaweed.Fault{{Status: 503}, {Status: 403}, {Status: 500, Stored: true}, {Delay: 2 * time.Second}} {
 		s3.SetFaults(func(*http.Request) seaweed.Fault { return fault })
-		u.awaitBucket("lag", func(b *wire.BucketStatus) bool {
+		u.awaitBucket("lag", func(b *api.BucketStatus) bool {
 			require.NotContains(t, b.Problem, seaweed.AccessKey)
 			return b.LagSeconds > 2*b.IntervalSeconds && (fault.Status == 0 || strings.Contains(b.Problem, strconv.Itoa(fault.Status)))
 		})

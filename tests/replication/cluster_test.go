@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/tests/harness"
 	"github.com/zue-log/zue/tests/harness/network"
 )
@@ -101,12 +101,12 @@ func (c *cluster) dial() *client.Client {
 }
 
 // status returns the status of the node.
-func (n *node) status() (wire.Status, error) {
+func (n *node) status() (api.Status, error) {
 	ctx, cancel := context.WithTimeout(n.t.Context(), 10*time.Second)
 	defer cancel()
 	c, err := client.Dial(ctx, []string{n.Address()}, client.Options{NoRetry: true, Dial: n.connect})
 	if err != nil {
-		return wire.Status{}, err
+		return api.Status{}, err
 	}
 	defer c.Close()
 	st, err := c.Status(ctx)
@@ -190,7 +190,7 @@ func (c *cluster) waitEqual() (end uint64) {
 }
 
 // healthy returns the status of all nodes, or an error if the cluster is not healthy.
-func (c *cluster) healthy() (all []wire.Status, err error) {
+func (c *cluster) healthy() (all []api.Status, err error) {
 	leaders := 0
 	for _, n := range c.nodes {
 		st, err := n.status()

@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/inspect"
 	"github.com/zue-log/zue/storage/vfs"
@@ -171,7 +172,7 @@ func TestMajorityCannotOpenLogs(t *testing.T) {
 				n.Wipe()
 				n.Conf, n.Flags = "", []string{"--join", fmt.Sprint(n.ID)}
 				n.Start()
-				require.NoError(t, first.client().AddNode(t.Context(), uint16(n.ID), n.Address()))
+				require.NoError(t, first.client().AddNode(t.Context(), api.NewNode{Node: uint16(n.ID), Address: n.Address(), Force: true}))
 			}
 			c.waitEqual()
 			for _, n := range c.nodes {

@@ -3,6 +3,7 @@
 package replication
 
 import (
+	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
@@ -23,6 +24,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -80,6 +82,8 @@ func (r *extremes) text(field string) string {
 		return r.joined.MemberID
 	case field == "Name":
 		return oneOf(r, "range", "own", "retention.ms", "retention.bytes", "cleanup.policy", "compression.type", "max.message.bytes")
+	case field == "Op":
+		return oneOf(r, "create", "delete", "grow", "alter")
 	case field == "Value":
 		return oneOf(r, "0", "-1", "9223372036854775807", "compact")
 	}
@@ -186,9 +190,9 @@ func (r *extremes) kafka(t *testing.T, n *node, apis []kmsg.ApiVersionsResponseA
 	defer c.close()
 	c.clientID = strings.Repeat("c", oneOf(r, 0, 10, math.MaxInt16))
 	for ; c.err == nil && sent < count; sent++ {
-		api := oneOf(r, apis...)
-		request := kmsg.RequestForKey(api.ApiKey)
-		request.SetVersion(api.MinVersion + int16(r.IntN(int(api.MaxVersion-api.MinVersion)+1)))
+		key := oneOf(r, apis...)
+		request := kmsg.RequestForKey(key.ApiKey)
+		request.SetVersion(key.MinVersion + int16(r.IntN(int(key.MaxVersion-key.MinVersion)+1)))
 		r.request(request)
 		c.err = c.SetDeadline(r.patience())
 		a := c.ask(request)
@@ -199,17 +203,17 @@ func (r *extremes) kafka(t *testing.T, n *node, apis []kmsg.ApiVersionsResponseA
 		case c.err == nil:
 			answered++
 		case !errors.Is(c.err, io.EOF) && !errors.Is(c.err, io.ErrUnexpectedEOF) && !errors.As(c.err, new(*net.OpError)):
-			t.Errorf("%s, version %d: malformed answer: %v", kmsg.NameForKey(api.ApiKey), request.GetVersion(), c.err)
+			t.Errorf("%s, version %d: malformed answer: %v", kmsg.NameForKey(key.ApiKey), request.GetVersion(), c.err)
 		}
 	}
 	return max(sent, 1), answered
 }
 
 // sweep sends a request with one extreme field, for each of its fields.
-func (r *extremes) sweep(t *testing.T, n *node, api kmsg.ApiVersionsResponseApiKey) {
-	api.MinVersion = api.MaxVersion
+func (r *extremes) sweep(t *testing.T, n *node, key kmsg.ApiVersionsResponseApiKey) {
+	key.MinVersion = key.MaxVersion
 	for r.only = 1; r.only <= r.fields+1; r.only++ {
-		r.kafka(t, n, []kmsg.ApiVersionsResponseApiKey{api}, 1)
+		r.kafka(t, n, []kmsg.ApiVersionsResponseApiKey{key}, 1)
 	}
 	r.only = 0
 }
@@ -220,9 +224,22 @@ type importRequest wire.ImportRequest
 func (m importRequest) AppendTo(dst []byte) []byte {
 	frame, err := wire.ImportRequest(m).AppendTo(dst)
 	if err != nil {
-		return importRequest{Log: m.Log}.AppendTo(dst)
+		return importRequest{}.AppendTo(dst)
 	}
 	return frame
+}
+
+// call is a call request whose argument can be filled in.
+type call[A any] struct {
+	name     string
+	Argument A
+}
+
+func callOf[A, R any](op api.Op[A, R]) *call[A] { return &call[A]{name: op.Name} }
+
+func (c *call[A]) AppendTo(dst []byte) []byte {
+	encoded, _ := json.Marshal(c.Argument) // an empty argument is an attack, too
+	return wire.CallRequest{Operation: c.name, Argument: encoded}.AppendTo(dst)
 }
 
 // zue sends a request of Zue's protocol on a new connection, and reports whether it was answered.
@@ -235,8 +252,9 @@ func (r *extremes) zue(t *testing.T, n *node) bool {
 	if conn.SetDeadline(time.Now().Add(clusterTimeout)) != nil || wire.Login(conn, hostileUser, password) != nil {
 		return false
 	}
-	m := oneOf[interface{ AppendTo([]byte) []byte }](r, &wire.FetchRequest{}, &wire.TopicChangeRequest{}, &wire.TopicsRequest{},
-		&wire.PartitionReadRequest{}, &wire.OffsetForTimeRequest{}, &wire.TrimRequest{}, &wire.HelloRequest{}, &wire.UserChangeRequest{}, &importRequest{})
+	m := oneOf[interface{ AppendTo([]byte) []byte }](r, &wire.FetchRequest{}, &wire.PartitionReadRequest{}, &wire.OffsetForTimeRequest{},
+		&wire.HelloRequest{}, &importRequest{}, callOf(api.ChangeTopics), callOf(api.LookUpTopics), callOf(api.TrimPartition), callOf(api.ListTopics),
+		callOf(api.SetPassword), callOf(api.GrantRight), callOf(api.CreateToken))
 	r.request(m)
 	if conn.SetDeadline(r.patience()) != nil {
 		return false

@@ -22,7 +22,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -54,14 +54,14 @@ func besiege(t *testing.T, start func(t *testing.T, flags ...string) *cluster) *
 	s := &siege{cluster: start(t, "--cluster-secret-file", secret)}
 	s.waitHealthy()
 	key, ctx := "a secret with 32 or more characters", t.Context()
-	s.root = s.login(wire.KeyUser(key), key)
+	s.root = s.login(api.KeyUser(key), key)
 	for _, user := range []string{"root", hostileUser, honestUser} {
 		require.NoError(t, s.root.AddUser(ctx, user, password))
 	}
-	for _, g := range []wire.Grant{{Right: wire.RightAdmin, Pattern: "own*"}, {Right: wire.RightRead, Pattern: "t*"}, {Right: wire.RightWrite, Pattern: "t*"}} {
+	for _, g := range []api.Grant{{Right: api.RightAdmin, Pattern: "own*"}, {Right: api.RightRead, Pattern: "t*"}, {Right: api.RightWrite, Pattern: "t*"}} {
 		require.NoError(t, s.root.Grant(ctx, hostileUser, g))
 	}
-	require.NoError(t, s.root.Grant(ctx, honestUser, wire.Grant{Right: wire.RightWrite, Pattern: "honest"}))
+	require.NoError(t, s.root.Grant(ctx, honestUser, api.Grant{Right: api.RightWrite, Pattern: "honest"}))
 	require.NoError(t, s.root.CreateTopics(ctx, 1, "honest", "t"))
 	require.NoError(t, s.root.CreateTopics(ctx, widePartitions, "t-wide"))
 	var err error
@@ -82,12 +82,12 @@ func (s *siege) login(user, password string) *client.Client {
 }
 
 // statusOf returns the status of a node.
-func (s *siege) statusOf(n *node) (wire.Status, error) {
+func (s *siege) statusOf(n *node) (api.Status, error) {
 	ctx, cancel := context.WithTimeout(s.t.Context(), clusterTimeout)
 	defer cancel()
 	c, err := client.Dial(ctx, []string{n.Address()}, client.Options{User: "root", Password: password, NoRetry: true, DialTimeout: clusterTimeout})
 	if err != nil {
-		return wire.Status{}, err
+		return api.Status{}, err
 	}
 	defer c.Close()
 	st, err := c.Status(ctx)
@@ -98,7 +98,7 @@ func (s *siege) statusOf(n *node) (wire.Status, error) {
 func (s *siege) leader() (led *node) {
 	s.eventually("a leader", func() error {
 		for _, led = range s.running() {
-			if st, err := s.statusOf(led); err == nil && (st.Role == wire.RoleLeader || st.Role == wire.RoleAlone) {
+			if st, err := s.statusOf(led); err == nil && (st.Role == api.RoleLeader || st.Role == api.RoleAlone) {
 				return nil
 			}
 		}

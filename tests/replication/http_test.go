@@ -20,6 +20,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/tests/harness"
 )
@@ -138,7 +139,7 @@ func TestHTTPSpeed(t *testing.T) {
 	harness.SkipUnlessMeasuring(t)
 	for _, nodes := range []int{1, 3} {
 		s := besiege(t, func(t *testing.T, flags ...string) *cluster { return newCluster(t, nodes, "", flags...) })
-		require.NoError(t, s.root.Grant(t.Context(), hostileUser, wire.Grant{Right: wire.RightWrite, Pattern: "default"}))
+		require.NoError(t, s.root.Grant(t.Context(), hostileUser, api.Grant{Right: api.RightWrite, Pattern: "default"}))
 		for _, name := range []string{"t", "default"} {
 			topic, err := s.root.Topic(t.Context(), name)
 			require.NoError(t, err)

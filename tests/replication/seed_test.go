@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -184,7 +185,7 @@ func TestHeartbeatAndInSyncStatus(t *testing.T) {
 	leader := c.leader()
 	c.waitEqual()
 	silent := c.nodes[leader.ID%3]
-	replica := func() (r wire.ReplicaStatus) {
+	replica := func() (r api.ReplicaStatus) {
 		st, err := leader.status()
 		require.NoError(t, err)
 		for _, r := range st.Cluster.Replicas {

@@ -29,7 +29,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/tests/harness"
 	"github.com/zue-log/zue/tests/harness/seaweed"
@@ -130,7 +130,7 @@ func (u *uploading) tiered() []bucket.Object {
 // awaitNoOrphans waits until the bucket has just the live objects.
 func (u *uploading) awaitNoOrphans() {
 	u.t.Helper()
-	u.awaitBucket("the deletion of objects", func(b *wire.BucketStatus) bool { return b.Tier.Objects == len(u.tiered()) && b.Tier.Missing == 0 })
+	u.awaitBucket("the deletion of objects", func(b *api.BucketStatus) bool { return b.Tier.Objects == len(u.tiered()) && b.Tier.Missing == 0 })
 }
 
 // onTiered applies faults only to tiered objects.
@@ -332,7 +332,7 @@ func testTierFaults(t *testing.T, s3 *seaweed.Server, prefix string) {
 		tiered := slices.Clone(n.ends)
 		n.produce(1500)
 		local.produce(10)
-		u.awaitBucket("lag", func(b *wire.BucketStatus) bool {
+		u.awaitBucket("lag", func(b *api.BucketStatus) bool {
 			require.NotContains(t, b.Tier.Problem, seaweed.AccessKey)
 			return b.Tier.LagSeconds > 1 && b.Tier.BacklogBytes > 0 && (fault.Delay > 0 || b.Tier.Problem != "")
 		})
@@ -444,7 +444,7 @@ func testRestoreOfTiered(t *testing.T, s3 *seaweed.Server, prefix string) {
 	old.awaitUpload()
 	old.nodes[0].Stop() // the next leader sweeps
 	old.nodes[0].Start()
-	old.awaitBucket("a survey", func(b *wire.BucketStatus) bool { return b.StoredBytes > 0 })
+	old.awaitBucket("a survey", func(b *api.BucketStatus) bool { return b.StoredBytes > 0 })
 	old.loseDisks()
 
 	u := &uploading{old.restore("--before-deletion-of", "tiered"), s3, prefix + "-new"}
@@ -456,18 +456,18 @@ func testRestoreOfTiered(t *testing.T, s3 *seaweed.Server, prefix string) {
 	}
 	require.Equal(t, kerr.KafkaStorageError.Code, u.fetchCode("tiered", 0), "without a bucket")
 	restart("--bucket", s3.Location(u.prefix))
-	u.awaitBucket("a refusal", func(b *wire.BucketStatus) bool { return b.Refused && strings.Contains(b.Problem, "--former-bucket") })
+	u.awaitBucket("a refusal", func(b *api.BucketStatus) bool { return b.Refused && strings.Contains(b.Problem, "--former-bucket") })
 	require.Equal(t, kerr.KafkaStorageError.Code, u.fetchCode("tiered", 0), "without the former bucket")
 
 	s3.SetFaults(onTiered(func(r *http.Request) seaweed.Fault {
 		return seaweed.Fault{Status: map[string]int{http.MethodPut: 403}[r.Method]}
 	}))
 	restart("--bucket", s3.Location(u.prefix), "--former-bucket", s3.Location(prefix))
-	u.awaitBucket("objects to copy", func(b *wire.BucketStatus) bool { return b.Tier.Copying > 0 })
+	u.awaitBucket("objects to copy", func(b *api.BucketStatus) bool { return b.Tier.Copying > 0 })
 	n.cluster = u.cluster
 	n.consume(0)
 	s3.SetFaults(flaky)
-	u.awaitBucket("the copies", func(b *wire.BucketStatus) bool { return b.Tier.Copying == 0 && b.Tier.Missing == 0 })
+	u.awaitBucket("the copies", func(b *api.BucketStatus) bool { return b.Tier.Copying == 0 && b.Tier.Missing == 0 })
 	s3.SetFaults(nil)
 	restart("--bucket", s3.Location(u.prefix))
 	n.produce(3000)
@@ -501,7 +501,7 @@ func testDamagedObjects(t *testing.T, s3 *seaweed.Server, prefix string) {
 	require.Contains(t, string(verified), first.Key)
 
 	require.NoError(t, direct.Delete(t.Context(), []string{first.Key}))
-	u.awaitBucket("the missing object", func(b *wire.BucketStatus) bool { return strings.Contains(b.Tier.Damage, "offsets 0 to") })
+	u.awaitBucket("the missing object", func(b *api.BucketStatus) bool { return strings.Contains(b.Tier.Damage, "offsets 0 to") })
 	require.Equal(t, kerr.KafkaStorageError.Code, u.fetchCode("tiered", 0))
 	u.eventually("a base without records", func() error {
 		out, _ := exec.Command(harness.Server, "verify", s3.Location(prefix)).CombinedOutput()

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server"
 )
@@ -21,7 +22,7 @@ type Cluster struct {
 	leader int // number of the leader; 0: none
 	term   uint64
 	hook   func(node int, f wire.Frame) *Action
-	change func(node int, s *wire.Status)
+	change func(node int, s *api.Status)
 	gone   map[int]bool // nodes that were removed
 }
 
@@ -63,7 +64,7 @@ func (c *Cluster) Hook(hook func(node int, f wire.Frame) *Action) {
 }
 
 // ChangeStatus sets a function that changes the status of each node.
-func (c *Cluster) ChangeStatus(change func(node int, s *wire.Status)) {
+func (c *Cluster) ChangeStatus(change func(node int, s *api.Status)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.change = change
@@ -78,22 +79,22 @@ func (c *Cluster) act(node int, f wire.Frame) *Action {
 			return a
 		}
 	}
+	needsLeader := Calls(f, api.ChangeTopics) || Calls(f, api.Transfer) || Calls(f, api.RemoveNodes) || Calls(f, api.AddNode)
 	switch f.Type {
-	case wire.TypeAppendRequest, wire.TypePartitionAppendRequest, wire.TypeBatchAppendRequest, wire.TypeImportRequest, wire.TypeProducerRequest,
-		wire.TypeTopicChangeRequest, wire.TypeTransferRequest, wire.TypeRemoveRequest, wire.TypeAddNodeRequest:
-		if c.leader != node {
-			return NotLeader(c.leaderAddress())
-		}
+	case wire.TypeAppendRequest, wire.TypePartitionAppendRequest, wire.TypeBatchAppendRequest, wire.TypeImportRequest, wire.TypeProducerRequest:
+		needsLeader = true
 	}
-	switch f.Type {
-	case wire.TypeTransferRequest:
+	switch {
+	case needsLeader && c.leader != node:
+		return NotLeader(c.leaderAddress())
+	case Calls(f, api.Transfer):
 		return c.transfer(f)
-	case wire.TypeRemoveRequest:
+	case Calls(f, api.RemoveNodes):
 		return c.remove(f)
-	case wire.TypeAddNodeRequest:
-		return &Action{Reply: wire.AddNodeResponse{}.AppendTo(nil)}
-	case wire.TypeStatusRequest:
-		return &Action{Reply: c.status(node).Response().AppendTo(nil)}
+	case Calls(f, api.AddNode):
+		return Result(api.None{})
+	case Calls(f, api.GetStatus):
+		return Result(c.status(node))
 	}
 	return nil
 }
@@ -107,7 +108,7 @@ func (c *Cluster) leaderAddress() string {
 }
 
 func (c *Cluster) transfer(f wire.Frame) *Action {
-	m, err := wire.Parse[wire.TransferRequest](f.Payload)
+	m, err := Argument[api.NodeID](f)
 	if err != nil || int(m.Node) > len(c.Nodes) {
 		return Refuse(wire.CodeChangeRefused, fmt.Sprintf("node %d is no voter that is in sync", m.Node))
 	}
@@ -115,24 +116,24 @@ func (c *Cluster) transfer(f wire.Frame) *Action {
 		m.Node = uint16(c.leader%len(c.Nodes) + 1)
 	}
 	c.leader = int(m.Node)
-	return &Action{Reply: wire.TransferResponse{Node: m.Node}.AppendTo(nil)}
+	return Result(api.NodeID{Node: m.Node})
 }
 
 func (c *Cluster) remove(f wire.Frame) *Action {
-	m, err := wire.Parse[wire.RemoveRequest](f.Payload)
+	m, err := Argument[api.NodeIDs](f)
 	if err != nil {
 		return Refuse(wire.CodeInvalidMessage, err.Error())
 	}
 	for _, n := range m.Nodes {
 		c.gone[int(n)] = true
 	}
-	return &Action{Reply: wire.RemoveResponse{}.AppendTo(nil)}
+	return Result(api.None{})
 }
 
 // status returns the status of the real server, as if it were this node.
-func (c *Cluster) status(node int) wire.Status {
+func (c *Cluster) status(node int) api.Status {
 	s := c.Member.Status()
-	cl := &wire.ClusterStatus{ID: s.Cluster.ID, Node: uint16(node), Term: c.term, Leader: uint16(c.leader), Quorum: len(c.Nodes)/2 + 1}
+	cl := &api.ClusterStatus{ID: s.Cluster.ID, Node: uint16(node), Term: c.term, Leader: uint16(c.leader), Quorum: len(c.Nodes)/2 + 1}
 	s.Role, s.Cluster, s.Warnings = "follower", cl, nil
 	cl.Address = c.Nodes[node-1].Address()
 	for i, n := range c.Nodes {
@@ -140,9 +141,9 @@ func (c *Cluster) status(node int) wire.Status {
 			continue
 		}
 		cl.Voters = append(cl.Voters, uint16(i+1))
-		cl.Nodes = append(cl.Nodes, wire.NodeStatus{Node: uint16(i + 1), Address: n.Address(), Connected: true})
+		cl.Nodes = append(cl.Nodes, api.NodeStatus{Node: uint16(i + 1), Address: n.Address(), Connected: true})
 		if c.leader == node && i+1 != node {
-			cl.Replicas = append(cl.Replicas, wire.ReplicaStatus{
+			cl.Replicas = append(cl.Replicas, api.ReplicaStatus{
 				Node: uint16(i + 1), Address: n.Address(), Kind: "voter", InSync: true, Lag: new(uint64),
 				LastContactMillis: 120, Committed: s.CommittedOffset, End: s.EndOffset,
 			})

@@ -5,6 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -28,9 +29,11 @@ func (s *Server) Records() []Record { return s.RecordsOf("default", 0) }
 func (s *Server) RecordsOf(topic string, partition int) (records []Record) {
 	conn := s.dial()
 	defer conn.Close()
-	payload, err := wire.Exchange(conn, wire.TopicsRequest{Usage: true, Names: []string{topic}}.AppendTo(nil), wire.TypeTopicsResponse)
+	lookup, err := api.LookUpTopics.Request(api.TopicLookup{Usage: true, Names: []string{topic}})
 	require.NoError(s.t, err)
-	found, err := wire.Parse[wire.TopicsResponse](payload)
+	payload, err := wire.Exchange(conn, lookup.AppendTo(nil), wire.TypeCallResponse)
+	require.NoError(s.t, err)
+	found, err := api.LookUpTopics.Result(payload)
 	require.NoError(s.t, err)
 	p := found.Topics[0].Partitions[partition]
 	var reads []byte

@@ -16,6 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/server"
@@ -211,9 +212,9 @@ func (s *Server) action(f wire.Frame) *Action {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case f.Type == wire.TypeStatusRequest && s.opts.Status != nil:
+	case Calls(f, api.GetStatus) && s.opts.Status != nil:
 		return s.opts.Status(f)
-	case f.Type == wire.TypeStatusRequest, f.Type == wire.TypeHelloRequest, s.opts.Script == nil:
+	case Calls(f, api.GetStatus), f.Type == wire.TypeHelloRequest, s.opts.Script == nil:
 		return nil
 	}
 	s.requests++

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -244,7 +245,7 @@ func (im *Importer) finishTopics(ctx context.Context, s *survey) error {
 	if err != nil {
 		return err
 	}
-	intact := func(then, now wire.TopicPartition) bool { return now.Number == then.Number && now.End >= then.End }
+	intact := func(then, now api.TopicPartition) bool { return now.Number == then.Number && now.End >= then.End }
 	topics := map[string]uint32{}
 	for _, t := range s.topics {
 		if !slices.EqualFunc(t.zue.Partitions, copies[t.name].Partitions, intact) {

@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/zuetest"
 )
 
@@ -74,7 +74,7 @@ func (m *move) importer(hooks ...kgo.Hook) *Importer {
 }
 
 // finish runs Finish, and returns Zue's topics afterwards.
-func (m *move) finish(i *interruption) (map[string]wire.Topic, error) {
+func (m *move) finish(i *interruption) (map[string]api.Topic, error) {
 	_, failure := m.importer(i).Finish(m.t.Context(), FinishOptions{})
 	topics, err := ZueTopics(m.t.Context(), m.zue)
 	require.NoError(m.t, err)
@@ -118,5 +118,5 @@ func TestFinishCopiesTheLatestSettings(t *testing.T) {
 		assert.NoError(t, m.source.AlterTopics(t.Context(), client.Settings{"retention.ms": "777000"}, "a"))
 	}))
 	require.NoError(t, err)
-	require.Contains(t, topics["a"].Settings, wire.Setting{Name: "retention.ms", Value: "777000", Own: true})
+	require.Contains(t, topics["a"].Settings, api.Setting{Name: "retention.ms", Value: "777000", Own: true})
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -22,7 +23,7 @@ const allSuffix = "/all"
 // topic is a selected topic on both sides.
 type topic struct {
 	*sourceTopic
-	zue wire.Topic // without partitions if Zue lacks it
+	zue api.Topic // without partitions if Zue lacks it
 }
 
 func (t *topic) begun() bool { return len(t.zue.Partitions) > 0 }
@@ -57,14 +58,14 @@ func restart(topic, format string, args ...any) *conflict {
 }
 
 // zueTopics returns the topics of Zue, with all changes that were acknowledged before.
-func (im *Importer) zueTopics(ctx context.Context) (map[string]wire.Topic, error) {
+func (im *Importer) zueTopics(ctx context.Context) (map[string]api.Topic, error) {
 	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
 	defer cancel()
 	return ZueTopics(ctx, im.o.Zue)
 }
 
 // ZueTopics describes all topics of Zue, with all changes that were acknowledged before the call.
-func ZueTopics(ctx context.Context, zue *client.Client) (map[string]wire.Topic, error) {
+func ZueTopics(ctx context.Context, zue *client.Client) (map[string]api.Topic, error) {
 	_, err := zue.Barrier(ctx)
 	if refusedWith(err, wire.CodeForbidden) {
 		return nil, fmt.Errorf("an import needs an administrator: %w", err)
@@ -72,7 +73,7 @@ func ZueTopics(ctx context.Context, zue *client.Client) (map[string]wire.Topic, 
 	if err != nil {
 		return nil, err
 	}
-	topics := map[string]wire.Topic{}
+	topics := map[string]api.Topic{}
 	for t, err := range zue.DescribeTopics(ctx) {
 		if err != nil {
 			return nil, err
@@ -138,7 +139,7 @@ func (t *topic) conflict(cluster string) *conflict {
 
 // compacted reports whether Zue compacts the copy.
 func (t *topic) compacted() bool {
-	return slices.ContainsFunc(t.zue.Settings, func(s wire.Setting) bool {
+	return slices.ContainsFunc(t.zue.Settings, func(s api.Setting) bool {
 		return s.Name == "cleanup.policy" && strings.Contains(s.Value, "compact")
 	})
 }

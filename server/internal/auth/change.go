@@ -10,14 +10,51 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
-	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/fault"
 )
 
+// UserOp is the kind of a [UserChange].
+type UserOp uint8
+
+// The kinds of changes.
+const (
+	// UserAdd adds a user with credentials.
+	UserAdd UserOp = 1 + iota
+	// UserPassword replaces all credentials of a user.
+	UserPassword
+	// UserDelete deletes a user.
+	UserDelete
+	// UserGrant adds a grant to a user.
+	UserGrant
+	// UserRevoke removes a user's grants with this right and pattern, whether they are ACLs or not.
+	UserRevoke
+	// UserSetCredentials replaces the credentials of some mechanisms, and adds the user if necessary.
+	UserSetCredentials
+	// UserDeleteCredential deletes the credential of one mechanism. The user keeps its grants, but loses its tokens with its
+	// last credential.
+	UserDeleteCredential
+	// UserCreateToken adds a token to a user. The server sets the token's ID and Created.
+	UserCreateToken
+	// UserRevokeToken removes the user's token with this ID.
+	UserRevokeToken
+)
+
+// UserChange changes one user. A follower passes it to the leader as JSON.
+type UserChange struct {
+	Op          UserOp
+	Name        string
+	Credentials []scram.Credential `json:",omitzero"` // only for UserAdd, UserPassword and UserSetCredentials
+	Mechanism   scram.Mechanism    `json:",omitzero"` // only for UserDeleteCredential
+	Grant       api.Grant          `json:",omitzero"` // only for UserGrant and UserRevoke
+	Token       api.Token          `json:",omitzero"` // only for UserCreateToken, without the ID, and for UserRevokeToken, with only the ID
+	TokenHash   api.TokenHash      `json:",omitzero"` // only for UserCreateToken
+}
+
 // Change returns the encoded table after all changes, or a fault if one of them is impossible. The first user becomes an
 // administrator. Adding the same user or token again succeeds, so that clients can retry.
-func (t *Table) Change(changes []wire.UserChangeRequest, by Identity) ([]byte, error) {
+func (t *Table) Change(changes []UserChange, by Identity) ([]byte, error) {
 	rights := All
 	if by.IsUser() { // checked again, or a waiting change could undo the lockout of its author
 		rights = t.rights(&by)
@@ -38,7 +75,7 @@ func (t *Table) Change(changes []wire.UserChangeRequest, by Identity) ([]byte, e
 		u := next.users[m.Name]
 		if first {
 			_, _ = rand.Read(next.seed[:]) // never fails
-			u.Grants = []wire.Grant{Everything}
+			u.Grants = []api.Grant{Everything}
 		} else if len(u.Credentials) == 0 && len(u.Grants) == 0 {
 			delete(next.users, m.Name)
 		}
@@ -47,10 +84,10 @@ func (t *Table) Change(changes []wire.UserChangeRequest, by Identity) ([]byte, e
 		}
 	}
 	b := next.encode()
-	if len(b) > maxBytes || len(next.users) > wire.MaxUsers {
-		return nil, fault.New(fault.InvalidUser, "too many users, grants and tokens: the limits are %d users and %d bytes", wire.MaxUsers, maxBytes)
+	if len(b) > MaxBytes || len(next.users) > api.MaxUsers {
+		return nil, fault.New(fault.InvalidUser, "too many users, grants and tokens: the limits are %d users and %d bytes", api.MaxUsers, MaxBytes)
 	}
-	createsToken := slices.ContainsFunc(changes, func(m wire.UserChangeRequest) bool { return m.Op == wire.UserCreateToken })
+	createsToken := slices.ContainsFunc(changes, func(m UserChange) bool { return m.Op == UserCreateToken })
 	if createsToken && len(b) > maxTokenBytes && !rights.Administrator() {
 		return nil, fault.New(fault.InvalidUser,
 			"users, grants and tokens would take more than %d bytes: revoke tokens, or ask an administrator to create this one", maxTokenBytes)
@@ -59,8 +96,8 @@ func (t *Table) Change(changes []wire.UserChangeRequest, by Identity) ([]byte, e
 }
 
 // applyRequest applies a client's change. A new token must pass more checks than a stored one, which may have expired.
-func (t *Table) applyRequest(m wire.UserChangeRequest) error {
-	if m.Op == wire.UserCreateToken {
+func (t *Table) applyRequest(m UserChange) error {
+	if m.Op == UserCreateToken {
 		return t.createToken(m, time.Now())
 	}
 	return t.apply(m)
@@ -85,7 +122,7 @@ var (
 	validPattern = regexp.MustCompile(`^(\*|[a-zA-Z0-9._-]+\*?|(group|transaction):(\*|[^*\pC]+\*?)|cluster:kafka-cluster\*?)$`)
 )
 
-// CheckNewName returns a fault unless [wire.UserAdd] accepts a name.
+// CheckNewName returns a fault unless [UserAdd] accepts a name.
 func CheckNewName(name string) error {
 	if !plainName.MatchString(name) {
 		return fault.New(fault.InvalidUser,
@@ -95,95 +132,101 @@ func CheckNewName(name string) error {
 }
 
 // Validate returns a fault if no table would accept a change.
-func Validate(m wire.UserChangeRequest) error {
-	if m.Op == wire.UserAdd {
+func Validate(m UserChange) error {
+	if m.Op == UserAdd {
 		if err := CheckNewName(m.Name); err != nil {
 			return err
 		}
 	}
-	if len(m.Credentials) == 0 && (m.Op == wire.UserAdd || m.Op == wire.UserPassword || m.Op == wire.UserSetCredentials) {
+	if len(m.Credentials) == 0 && (m.Op == UserAdd || m.Op == UserPassword || m.Op == UserSetCredentials) {
 		return fault.New(fault.InvalidUser, "user %.100q needs a credential", m.Name)
 	}
 	return checkFields(m)
 }
 
 // checkFields returns a fault if a table cannot have the name, the credentials, the grant or the token of a change.
-func checkFields(m wire.UserChangeRequest) error {
+func checkFields(m UserChange) error {
 	switch {
-	case !validName.MatchString(m.Name) || len(m.Name) > wire.MaxUserName || !utf8.ValidString(m.Name):
+	case !validName.MatchString(m.Name) || len(m.Name) > api.MaxUserName || !utf8.ValidString(m.Name):
 		return fault.New(fault.InvalidUser,
-			"user name %.100q: must have 1 to %d bytes of printable text, and not start with @", m.Name, wire.MaxUserName)
-	case m.Name == wire.Everyone && (len(m.Credentials) > 0 || m.Op == wire.UserGrant && !m.Grant.ACL):
+			"user name %.100q: must have 1 to %d bytes of printable text, and not start with @", m.Name, api.MaxUserName)
+	case m.Name == api.Everyone && (len(m.Credentials) > 0 || m.Op == UserGrant && !m.Grant.ACL):
 		return fault.New(fault.InvalidUser, "the name * means all users, and can have only ACLs")
-	case m.Op == wire.UserGrant:
+	case m.Op == UserGrant:
 		return checkGrant(m.Grant)
-	case m.Op == wire.UserCreateToken:
+	case m.Op == UserCreateToken:
 		return checkToken(m)
 	}
 	for i, c := range m.Credentials {
 		switch {
+		case !slices.Contains(scram.Mechanisms, c.Mechanism):
+			return fault.New(fault.InvalidUser, "mechanism %d: must be %d or %d", c.Mechanism, scram.SHA256, scram.SHA512)
 		case i > 0 && c.Mechanism <= m.Credentials[i-1].Mechanism:
 			return fault.New(fault.InvalidUser, "the mechanisms of the credentials must ascend")
 		case c.Iterations < scram.MinIterations || c.Iterations > scram.MaxIterations:
 			return fault.New(fault.InvalidUser, "%d iterations: must be %d to %d", int32(c.Iterations), scram.MinIterations, scram.MaxIterations)
 		case len(c.Salt) > scram.MaxSalt:
 			return fault.New(fault.InvalidUser, "salt of %d bytes: must have at most %d", len(c.Salt), scram.MaxSalt)
+		case len(c.StoredKey) != c.Mechanism.KeySize() || len(c.ServerKey) != c.Mechanism.KeySize():
+			return fault.New(fault.InvalidUser, "the keys of mechanism %d must have %d bytes", c.Mechanism, c.Mechanism.KeySize())
 		}
 	}
 	return nil
 }
 
-func checkGrant(g wire.Grant) error {
+func checkGrant(g api.Grant) error {
 	switch {
-	case !validPattern.MatchString(g.Pattern) || len(g.Pattern) > wire.MaxPattern || !utf8.ValidString(g.Pattern):
+	case g.Right < api.RightDescribe || g.Right > api.MaxRight:
+		return fault.New(fault.InvalidUser, "%s does not exist", g.Right)
+	case !validPattern.MatchString(g.Pattern) || len(g.Pattern) > api.MaxPattern || !utf8.ValidString(g.Pattern):
 		return fault.New(fault.InvalidUser,
-			"%.300q: must be a topic, a prefix followed by *, or either of them after %q or %q", g.Pattern, wire.GroupPrefix, wire.TransactionPrefix)
-	case !g.ACL && onTransactions(g) && g.Right != wire.RightWrite && g.Right != wire.RightDescribe:
+			"%.300q: must be a topic, a prefix followed by *, or either of them after %q or %q", g.Pattern, api.GroupPrefix, api.TransactionPrefix)
+	case !g.ACL && onTransactions(g) && g.Right != api.RightWrite && g.Right != api.RightDescribe:
 		return fault.New(fault.InvalidUser, "right %s on transactional ids: must be write or describe", g.Right)
 	case g.ACL:
 		return nil
-	case g.Right > wire.RightAdmin || onCluster(g):
+	case g.Right > api.RightAdmin || onCluster(g):
 		return fault.New(fault.InvalidUser, "only an ACL can allow %s on %s: use kafka-acls", g.Right, g.Pattern)
-	case onGroups(g) && g.Right == wire.RightWrite:
+	case onGroups(g) && g.Right == api.RightWrite:
 		return fault.New(fault.InvalidUser, "consumer groups have no right write: their members need read")
 	}
 	return nil
 }
 
 // apply makes a change that has passed checkFields, in a table that is not in use yet. A deleted user stays, with nothing.
-func (t *Table) apply(m wire.UserChangeRequest) error {
-	u := &User{User: wire.User{Name: m.Name}}
+func (t *Table) apply(m UserChange) error {
+	u := &User{User: api.User{Name: m.Name}}
 	if old := t.users[m.Name]; old != nil {
 		*u = *old
-	} else if m.Op != wire.UserAdd && m.Op != wire.UserSetCredentials && !m.Grant.ACL {
+	} else if m.Op != UserAdd && m.Op != UserSetCredentials && !m.Grant.ACL {
 		return fault.New(fault.UnknownUser, "there is no user %s", m.Name)
 	}
 	t.users[m.Name] = u
 	switch m.Op {
-	case wire.UserAdd:
+	case UserAdd:
 		same := func(a, b scram.Credential) bool { return bytes.Equal(a.StoredKey, b.StoredKey) }
 		if len(u.Credentials) > 0 && !slices.EqualFunc(u.Credentials, m.Credentials, same) {
 			return fault.New(fault.InvalidUser, "user %s exists already", m.Name)
 		}
 		u.Credentials = m.Credentials
-	case wire.UserPassword:
+	case UserPassword:
 		u.Credentials = m.Credentials
-	case wire.UserSetCredentials:
+	case UserSetCredentials:
 		for _, c := range m.Credentials {
 			u.Credentials = append(u.credentialsWithout(c.Mechanism), c)
 		}
 		slices.SortFunc(u.Credentials, func(a, b scram.Credential) int { return cmp.Compare(a.Mechanism, b.Mechanism) })
-	case wire.UserDeleteCredential:
+	case UserDeleteCredential:
 		u.deleteCredential(m.Mechanism)
-	case wire.UserDelete:
-		*u = User{User: wire.User{Name: m.Name}}
-	case wire.UserGrant:
+	case UserDelete:
+		*u = User{User: api.User{Name: m.Name}}
+	case UserGrant:
 		return u.grant(m.Grant)
-	case wire.UserRevoke:
+	case UserRevoke:
 		return u.revoke(m.Grant)
-	case wire.UserCreateToken:
+	case UserCreateToken:
 		return u.addToken(m.Token, m.TokenHash)
-	case wire.UserRevokeToken:
+	case UserRevokeToken:
 		return u.revokeToken(m.Token.ID)
 	}
 	return nil
@@ -202,11 +245,11 @@ func (u *User) credentialsWithout(m scram.Mechanism) []scram.Credential {
 	return slices.DeleteFunc(slices.Clone(u.Credentials), func(c scram.Credential) bool { return c.Mechanism == m })
 }
 
-func (u *User) grant(g wire.Grant) error {
+func (u *User) grant(g api.Grant) error {
 	switch {
 	case slices.Contains(u.Grants, g):
-	case len(u.Grants) == wire.MaxGrants:
-		return fault.New(fault.InvalidUser, "user %s has the maximum of %d grants: replace some with a prefix", u.Name, wire.MaxGrants)
+	case len(u.Grants) == api.MaxGrants:
+		return fault.New(fault.InvalidUser, "user %s has the maximum of %d grants: replace some with a prefix", u.Name, api.MaxGrants)
 	default:
 		u.Grants = append(slices.Clip(u.Grants), g)
 	}
@@ -214,9 +257,9 @@ func (u *User) grant(g wire.Grant) error {
 }
 
 // revoke removes the grants with the right and the pattern of g. If g is an ACL, it may be missing, and an administrator stays one.
-func (u *User) revoke(g wire.Grant) error {
+func (u *User) revoke(g api.Grant) error {
 	before := len(u.Grants)
-	u.Grants = slices.DeleteFunc(slices.Clone(u.Grants), func(has wire.Grant) bool {
+	u.Grants = slices.DeleteFunc(slices.Clone(u.Grants), func(has api.Grant) bool {
 		return has.Right == g.Right && has.Pattern == g.Pattern && !(g.ACL && has == Everything)
 	})
 	if len(u.Grants) == before && !g.ACL {

@@ -6,7 +6,7 @@ import (
 	"reflect"
 	"slices"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 )
 
 // ChangesSince describes how a table differs from an older one, in one sentence for each difference. The sentences contain no secrets.
@@ -54,7 +54,7 @@ func (u *User) AccessBeyond(other *User) (access []string) {
 	return access
 }
 
-func describeGrant(g wire.Grant) string {
+func describeGrant(g api.Grant) string {
 	if g.ACL {
 		return fmt.Sprintf("the ACL %s on %s", g.Right, g.Pattern)
 	}

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 )
 
 // expiryNotice is how long before the expiry of a certificate the status reports it.
@@ -43,7 +43,7 @@ func renews(next, old *x509.Certificate) bool {
 }
 
 // describeExpiry adds the certificates that expire soon to a status.
-func (c *certificates) describeExpiry(st *wire.Status) {
+func (c *certificates) describeExpiry(st *api.Status) {
 	st.Security.FirstExpiry = c.own.Leaf.NotAfter.Unix()
 	for _, cert := range c.watched {
 		st.Security.FirstExpiry = min(st.Security.FirstExpiry, cert.NotAfter.Unix())

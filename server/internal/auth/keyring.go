@@ -14,8 +14,8 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
-	"github.com/zue-log/zue/net/wire"
 )
 
 const (
@@ -91,7 +91,7 @@ func (k *Keyring) loadSecrets() (err error) {
 	}
 	for _, key := range append([]string{k.adminKey}, s.all...) {
 		if len(key) >= minSecret {
-			s.keys[wire.KeyUser(key)] = sync.OnceValue(func() *User { return &User{Credentials: scram.NewCredentials(key)} })
+			s.keys[api.KeyUser(key)] = sync.OnceValue(func() *User { return &User{Credentials: scram.NewCredentials(key)} })
 		}
 	}
 	k.secrets.Store(s)
@@ -131,7 +131,7 @@ func (k *Keyring) WriteAdminKey(dir string) error {
 }
 
 // Describe adds the certificate and the secrets to a status.
-func (k *Keyring) Describe(st *wire.Status) {
+func (k *Keyring) Describe(st *api.Status) {
 	st.Security.TLS = "off"
 	if c := k.tls.Load(); c != nil {
 		leaf := c.own.Leaf
@@ -144,7 +144,7 @@ func (k *Keyring) Describe(st *wire.Status) {
 	}
 	if s := k.secrets.Load(); s.strong {
 		for _, secret := range s.all {
-			st.Security.Secrets = append(st.Security.Secrets, wire.KeyUser(secret))
+			st.Security.Secrets = append(st.Security.Secrets, api.KeyUser(secret))
 		}
 	}
 	if trouble := k.trouble.Load(); trouble != nil {

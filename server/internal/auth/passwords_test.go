@@ -8,15 +8,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/net/scram"
-	"github.com/zue-log/zue/net/wire"
 )
 
-func withPassword(op wire.UserOp, name, password string) wire.UserChangeRequest {
-	return wire.UserChangeRequest{Op: op, Name: name, Credentials: scram.NewCredentials(password)}
+func withPassword(op UserOp, name, password string) UserChange {
+	return UserChange{Op: op, Name: name, Credentials: scram.NewCredentials(password)}
 }
 
 func TestPasswordCache(t *testing.T) {
-	p, table := newPasswordCache(), changed(t, &Table{}, add("root"), withPassword(wire.UserAdd, "a", "old"))
+	p, table := newPasswordCache(), changed(t, &Table{}, add("root"), withPassword(UserAdd, "a", "old"))
 	check := func(name, password string) bool {
 		_, ok := p.check(new(table.claim(name, 0)), password)
 		return ok
@@ -33,13 +32,13 @@ func TestPasswordCache(t *testing.T) {
 	require.True(t, check("a", "planted"), "a hit skips PBKDF2")
 	require.True(t, check("a", "old"))
 
-	table = changed(t, table, withPassword(wire.UserPassword, "a", "new"))
+	table = changed(t, table, withPassword(UserPassword, "a", "new"))
 	require.False(t, check("a", "old"))
 	require.True(t, check("a", "new"))
 	p.prune(table)
 	require.Len(t, p.digests, 1)
 
-	table = changed(t, table, wire.UserChangeRequest{Op: wire.UserDelete, Name: "a"})
+	table = changed(t, table, UserChange{Op: UserDelete, Name: "a"})
 	require.False(t, check("a", "new"))
 	p.prune(table)
 	require.Empty(t, p.digests)
@@ -48,7 +47,7 @@ func TestPasswordCache(t *testing.T) {
 func TestFingerprints(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPasswordCache()
-		table := changed(t, &Table{}, withPassword(wire.UserAdd, "a", "old"))
+		table := changed(t, &Table{}, withPassword(UserAdd, "a", "old"))
 		fingerprint := func(name, password string) Fingerprint {
 			wrong, ok := p.check(new(table.claim(name, 0)), password)
 			require.False(t, ok)
@@ -63,14 +62,14 @@ func TestFingerprints(t *testing.T) {
 			require.Empty(t, p.rejections)
 			require.Equal(t, first, fingerprint(name, "new"))
 		}
-		table = changed(t, table, withPassword(wire.UserPassword, "a", "new"))
+		table = changed(t, table, withPassword(UserPassword, "a", "new"))
 		_, ok := p.check(new(table.claim("a", 0)), "new")
 		require.True(t, ok, "a rejected password has become right")
 	})
 }
 
 func BenchmarkCheckPassword(b *testing.B) {
-	p, table := newPasswordCache(), changed(b, &Table{}, withPassword(wire.UserAdd, "known", "right"))
+	p, table := newPasswordCache(), changed(b, &Table{}, withPassword(UserAdd, "known", "right"))
 	for _, c := range [][2]string{{"known", "right"}, {"known", "wrong"}, {"unknown", "wrong"}} {
 		b.Run(c[0]+"/"+c[1], func(b *testing.B) {
 			b.ReportAllocs()

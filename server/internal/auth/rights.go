@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -27,7 +28,7 @@ type Identity struct {
 	Credential scram.Credential // the login ends when the user has another one
 	Exists     bool             // otherwise no password matches Credential
 	Certified  bool             // the client has shown the user's certificate, and has no Credential
-	Token      wire.TokenHash   // unless it is zero, the client has shown this token, and has no Credential
+	Token      api.TokenHash    // unless it is zero, the client has shown this token, and has no Credential
 	Unchecked  bool             // the client has no login, but showed a certificate before the node had seen users
 	// CertificateErr says why the certificate of a client without a login was not accepted.
 	CertificateErr error `json:"-"`
@@ -38,7 +39,7 @@ func (id *Identity) IsUser() bool { return id.Name != "" && !id.isKey() }
 
 func (id *Identity) isKey() bool { return strings.HasPrefix(id.Name, "@") }
 
-func (id *Identity) hasToken() bool { return id.Token != wire.TokenHash{} }
+func (id *Identity) hasToken() bool { return id.Token != api.TokenHash{} }
 
 // noLogin returns the fault for a client that needs a login, and has none.
 func (id *Identity) noLogin() error {
@@ -122,7 +123,7 @@ var (
 	// Observer has no grants, but a valid login. So it may see only the state of the server.
 	Observer = Rights{user: new(User), table: noUsers}
 	// All are the rights of keys, and of all clients of a cluster without users.
-	All = Rights{user: &User{User: wire.User{Grants: []wire.Grant{Everything}}}, table: noUsers}
+	All = Rights{user: &User{User: api.User{Grants: []api.Grant{Everything}}}, table: noUsers}
 )
 
 func deny(err error) Rights { return Rights{Err: err, user: Observer.user, table: noUsers} }
@@ -161,47 +162,47 @@ func (t *Table) rights(id *Identity) Rights {
 }
 
 // includes reports whether a grant includes a right. The rules for ACLs are Kafka's.
-func includes(g wire.Grant, wanted wire.Right) bool {
+func includes(g api.Grant, wanted api.Right) bool {
 	switch {
-	case g.Right == wanted || g.Right == wire.RightAdmin:
+	case g.Right == wanted || g.Right == api.RightAdmin:
 		return true
-	case wanted == wire.RightDescribe:
-		return g.Right == wire.RightRead || g.Right == wire.RightWrite || g.Right == wire.RightDelete || g.Right == wire.RightAlter
-	case wanted == wire.RightDescribeConfigs:
-		return g.Right == wire.RightAlterConfigs || !g.ACL
+	case wanted == api.RightDescribe:
+		return g.Right == api.RightRead || g.Right == api.RightWrite || g.Right == api.RightDelete || g.Right == api.RightAlter
+	case wanted == api.RightDescribeConfigs:
+		return g.Right == api.RightAlterConfigs || !g.ACL
 	}
 	return false
 }
 
 // has reports whether one of the client's grants, or of the ACLs for all users, fulfils a condition.
-func (r Rights) has(condition func(wire.Grant) bool) bool {
+func (r Rights) has(condition func(api.Grant) bool) bool {
 	return slices.ContainsFunc(r.user.Grants, condition) || slices.ContainsFunc(r.table.everyone, condition)
 }
 
 // User returns the client's user with its grants and tokens, which the caller must not modify.
-func (r Rights) User() wire.User { return r.user.User }
+func (r Rights) User() api.User { return r.user.User }
 
 // Administrator reports whether the client may manage users and nodes, and read the whole log.
 func (r Rights) Administrator() bool { return r.user.administrator() }
 
 // May reports whether the client has a right on a topic. On reserved topics, administrators may describe and read, and an ACL or a
 // grant without a wildcard can allow that on [wire.OffsetsTopic]. No client has any other right on them, or any on [wire.UsersTopic].
-func (r Rights) May(right wire.Right, topic string) bool {
-	allows := func(g wire.Grant) bool { return includes(g, right) && onTopics(g) && Matches(g.Pattern, topic) }
+func (r Rights) May(right api.Right, topic string) bool {
+	allows := func(g api.Grant) bool { return includes(g, right) && onTopics(g) && Matches(g.Pattern, topic) }
 	if !wire.ReservedTopic(topic) {
 		return r.has(allows)
 	}
-	if topic == wire.UsersTopic || right != wire.RightDescribe && right != wire.RightDescribeConfigs && right != wire.RightRead {
+	if topic == wire.UsersTopic || right != api.RightDescribe && right != api.RightDescribeConfigs && right != api.RightRead {
 		return false
 	}
-	monitors := func(g wire.Grant) bool { return (g.ACL || g.Pattern == topic) && allows(g) }
+	monitors := func(g api.Grant) bool { return (g.ACL || g.Pattern == topic) && allows(g) }
 	return r.Administrator() || topic == wire.OffsetsTopic && r.has(monitors)
 }
 
 // CheckTopic is like May, but the right create on the cluster also counts for all topics.
-func (r Rights) CheckTopic(right wire.Right, topic string) error {
+func (r Rights) CheckTopic(right api.Right, topic string) error {
 	switch {
-	case r.May(right, topic), right == wire.RightCreate && !wire.ReservedTopic(topic) && r.MayUseCluster(right):
+	case r.May(right, topic), right == api.RightCreate && !wire.ReservedTopic(topic) && r.MayUseCluster(right):
 		return nil
 	case r.Err != nil:
 		return r.Err
@@ -215,15 +216,15 @@ func (r Rights) CheckTopic(right wire.Right, topic string) error {
 
 // MayCreateSomeTopic reports whether the client may create topics, at least with certain names.
 func (r Rights) MayCreateSomeTopic() bool {
-	return r.MayUseCluster(wire.RightCreate) || r.has(func(g wire.Grant) bool { return includes(g, wire.RightCreate) && onTopics(g) })
+	return r.MayUseCluster(api.RightCreate) || r.has(func(g api.Grant) bool { return includes(g, api.RightCreate) && onTopics(g) })
 }
 
 // remedy names a right, and the grant that includes it if only an ACL can allow it alone.
-func remedy(right wire.Right) string {
+func remedy(right api.Right) string {
 	switch {
-	case right == wire.RightDescribeConfigs:
+	case right == api.RightDescribeConfigs:
 		return "describe (or an ACL for describe-configs)"
-	case right > wire.RightAdmin:
+	case right > api.RightAdmin:
 		return "admin (or an ACL for " + right.String() + ")"
 	}
 	return right.String()
@@ -231,27 +232,27 @@ func remedy(right wire.Right) string {
 
 // MayUseGroup reports whether the client has a right on a consumer group. Grants on topics also count for all groups that no grant of
 // read or admin has reserved, and read includes delete. Neither holds for ACLs.
-func (r Rights) MayUseGroup(right wire.Right, group string) bool {
+func (r Rights) MayUseGroup(right api.Right, group string) bool {
 	if r.Administrator() {
 		return true
 	}
-	name := wire.GroupPrefix + group
+	name := api.GroupPrefix + group
 	free := !slices.ContainsFunc(r.table.reserved, func(pattern string) bool { return Matches(pattern, name) })
-	return r.has(func(g wire.Grant) bool {
-		included := includes(g, right) || !g.ACL && g.Right == wire.RightRead && right == wire.RightDelete
+	return r.has(func(g api.Grant) bool {
+		included := includes(g, right) || !g.ACL && g.Right == api.RightRead && right == api.RightDelete
 		return included && (onGroups(g) && Matches(g.Pattern, name) || !g.ACL && onTopics(g) && free)
 	})
 }
 
 // HasGroupACL reports whether an ACL gives the client a right on a group.
-func (r Rights) HasGroupACL(right wire.Right, group string) bool {
-	return r.has(func(g wire.Grant) bool {
-		return g.ACL && includes(g, right) && onGroups(g) && Matches(g.Pattern, wire.GroupPrefix+group)
+func (r Rights) HasGroupACL(right api.Right, group string) bool {
+	return r.has(func(g api.Grant) bool {
+		return g.ACL && includes(g, right) && onGroups(g) && Matches(g.Pattern, api.GroupPrefix+group)
 	})
 }
 
 // CheckGroup is like MayUseGroup.
-func (r Rights) CheckGroup(right wire.Right, group string) error {
+func (r Rights) CheckGroup(right api.Right, group string) error {
 	if r.Err != nil || r.MayUseGroup(right, group) {
 		return r.Err
 	}
@@ -260,19 +261,19 @@ func (r Rights) CheckGroup(right wire.Right, group string) error {
 
 // MayUseTransactionalID reports whether the client has a right on a transactional id. Grants on topics do not count, because a
 // producer that uses an id fences the id's previous producer.
-func (r Rights) MayUseTransactionalID(right wire.Right, id string) bool {
-	return r.Administrator() || r.has(func(g wire.Grant) bool {
-		pattern, ok := strings.CutPrefix(g.Pattern, wire.TransactionPrefix)
+func (r Rights) MayUseTransactionalID(right api.Right, id string) bool {
+	return r.Administrator() || r.has(func(g api.Grant) bool {
+		pattern, ok := strings.CutPrefix(g.Pattern, api.TransactionPrefix)
 		return ok && includes(g, right) && Matches(pattern, id)
 	})
 }
 
 // CheckTransactionalID is like MayUseTransactionalID.
-func (r Rights) CheckTransactionalID(right wire.Right, id string) error {
+func (r Rights) CheckTransactionalID(right api.Right, id string) error {
 	if r.Err != nil || r.MayUseTransactionalID(right, id) {
 		return r.Err
 	}
-	return fault.New(fault.TransactionalIDForbidden, "user %s lacks the right %s on %.250q", r.user.Name, right, wire.TransactionPrefix+id)
+	return fault.New(fault.TransactionalIDForbidden, "user %s lacks the right %s on %.250q", r.user.Name, right, api.TransactionPrefix+id)
 }
 
 // CheckAdministrator is like Administrator.
@@ -284,12 +285,12 @@ func (r Rights) CheckAdministrator() error {
 }
 
 // MayUseCluster reports whether the client has a right on the cluster.
-func (r Rights) MayUseCluster(right wire.Right) bool {
-	return r.Administrator() || r.has(func(g wire.Grant) bool { return onCluster(g) && includes(g, right) })
+func (r Rights) MayUseCluster(right api.Right) bool {
+	return r.Administrator() || r.has(func(g api.Grant) bool { return onCluster(g) && includes(g, right) })
 }
 
 // CheckCluster is like MayUseCluster.
-func (r Rights) CheckCluster(right wire.Right) error {
+func (r Rights) CheckCluster(right api.Right) error {
 	if r.Err != nil || r.MayUseCluster(right) {
 		return r.Err
 	}
@@ -298,8 +299,8 @@ func (r Rights) CheckCluster(right wire.Right) error {
 
 // CheckWriter checks that the client may append to some topic, or has the right idempotent-write.
 func (r Rights) CheckWriter() error {
-	writes := func(g wire.Grant) bool { return includes(g, wire.RightWrite) && onTopics(g) }
-	if r.Err != nil || r.has(writes) || r.MayUseCluster(wire.RightIdempotentWrite) {
+	writes := func(g api.Grant) bool { return includes(g, api.RightWrite) && onTopics(g) }
+	if r.Err != nil || r.has(writes) || r.MayUseCluster(api.RightIdempotentWrite) {
 		return r.Err
 	}
 	return fault.New(fault.ClusterForbidden, "user %s has the right write on no topic", r.user.Name)
@@ -307,7 +308,7 @@ func (r Rights) CheckWriter() error {
 
 // CheckChange checks that a client with this identity may ask for a change of a user. A certificate does not allow setting
 // a password or creating a token, which would outlast it. A token allows no change, for the same reason.
-func (r Rights) CheckChange(m wire.UserChangeRequest, id *Identity) error {
+func (r Rights) CheckChange(m UserChange, id *Identity) error {
 	switch own := m.Name == id.Name; {
 	case r.Err != nil:
 		return r.Err
@@ -316,14 +317,14 @@ func (r Rights) CheckChange(m wire.UserChangeRequest, id *Identity) error {
 			"there are no users yet: add the first one on a server's machine, with --key-file <data_dir>/%s", AdminKeyFile)
 	case id.hasToken():
 		return fault.New(fault.ClusterForbidden, "a login by token cannot change users or tokens: log in with a password")
-	case own && m.Op == wire.UserRevokeToken, own && !id.Certified && (m.Op == wire.UserPassword || m.Op == wire.UserCreateToken):
+	case own && m.Op == UserRevokeToken, own && !id.Certified && (m.Op == UserPassword || m.Op == UserCreateToken):
 		return nil
-	case own && m.Op == wire.UserCreateToken && !r.Administrator():
+	case own && m.Op == UserCreateToken && !r.Administrator():
 		return fault.New(fault.ClusterForbidden, "a login by certificate cannot create a token: log in with a password, or ask an administrator")
-	case m.Op == wire.UserCreateToken || m.Op == wire.UserRevokeToken:
+	case m.Op == UserCreateToken || m.Op == UserRevokeToken:
 		return r.CheckAdministrator()
-	case m.Op == wire.UserSetCredentials || m.Op == wire.UserDeleteCredential || m.Grant.ACL:
-		return r.CheckCluster(wire.RightAlter)
+	case m.Op == UserSetCredentials || m.Op == UserDeleteCredential || m.Grant.ACL:
+		return r.CheckCluster(api.RightAlter)
 	}
 	return r.CheckAdministrator()
 }

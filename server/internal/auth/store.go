@@ -216,7 +216,7 @@ func (s *Store) remember(version uint64) error {
 }
 
 // Change changes users in one step, if this node leads. The error is a fault, or one of [statelog.Follower.Write].
-func (s *Store) Change(ctx context.Context, changes []wire.UserChangeRequest, by Identity) error {
+func (s *Store) Change(ctx context.Context, changes []UserChange, by Identity) error {
 	return s.follower.Write(ctx, func() (version uint64, records []batch.Record, err error) {
 		t, err := s.load()
 		if err != nil {

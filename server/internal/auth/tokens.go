@@ -1,18 +1,20 @@
 package auth
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"regexp"
 	"slices"
 	"time"
 	"unicode/utf8"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/fault"
 )
 
 // maxTokenBytes is the size of a table up to which users create their own tokens. The rest is reserved for administrators.
-const maxTokenBytes = maxBytes / 4 * 3
+const maxTokenBytes = MaxBytes / 4 * 3
 
 var (
 	errTokenUnknown = fault.New(fault.Unauthenticated, "login failed: the token is unknown, or was revoked")
@@ -24,7 +26,7 @@ var (
 
 // ownedToken is a token with its user.
 type ownedToken struct {
-	*wire.Token
+	*api.Token
 	user *User
 }
 
@@ -35,11 +37,11 @@ func (s *Store) IdentifyToken(ctx context.Context, text string) (Identity, error
 	if err != nil {
 		return Identity{}, err
 	}
-	return t.identifyToken(wire.HashToken(text))
+	return t.identifyToken(api.HashToken(text))
 }
 
 // identifyToken need not take constant time: its duration can reveal only parts of a hash, and a hash does not log in.
-func (t *Table) identifyToken(hash wire.TokenHash) (Identity, error) {
+func (t *Table) identifyToken(hash api.TokenHash) (Identity, error) {
 	token, ok := t.tokens[hash]
 	switch {
 	case !ok:
@@ -62,51 +64,55 @@ func (t *Table) tokenRights(id *Identity) Rights {
 	return Rights{user: token.user, table: t}
 }
 
-func checkToken(m wire.UserChangeRequest) error {
+func checkToken(m UserChange) error {
 	switch label := m.Token.Label; {
-	case m.Name == wire.Everyone:
+	case m.Name == api.Everyone:
 		return fault.New(fault.InvalidUser, "the name * means all users, and cannot have tokens")
-	case len(label) > wire.MaxTokenLabel || !utf8.ValidString(label) || !validLabel.MatchString(label):
-		return fault.New(fault.InvalidUser, "label %.100q: must have at most %d bytes of printable text", label, wire.MaxTokenLabel)
+	case len(label) > api.MaxTokenLabel || !utf8.ValidString(label) || !validLabel.MatchString(label):
+		return fault.New(fault.InvalidUser, "label %.100q: must have at most %d bytes of printable text", label, api.MaxTokenLabel)
+	}
+	if _, err := json.Marshal(m.Token); err != nil {
+		return fault.New(fault.InvalidUser, "the times of a token must be in the years 0 to 9999")
 	}
 	return nil
 }
 
 // createToken applies a client's request for a token. A retry changes nothing. A user at its limit first loses its expired tokens.
-func (t *Table) createToken(m wire.UserChangeRequest, now time.Time) error {
+func (t *Table) createToken(m UserChange, now time.Time) error {
 	id := m.TokenHash.ID()
 	for _, u := range t.users { // clients choose the hashes, so ids can collide on purpose
 		i := u.findToken(id)
 		if i < 0 {
 			continue
 		}
-		old := u.Tokens[i]
-		if u.Name == m.Name && u.hashes[i] == m.TokenHash && old.Label == m.Token.Label && old.Expires == m.Token.Expires {
+		old, never := u.Tokens[i], new(time.Time)
+		sameExpiry := cmp.Or(old.Expires, never).Equal(*cmp.Or(m.Token.Expires, never))
+		if u.Name == m.Name && u.hashes[i] == m.TokenHash && old.Label == m.Token.Label && sameExpiry {
 			return nil
 		}
 		return fault.New(fault.InvalidUser, "a token with the id %s exists already: generate another one", id)
 	}
 	if m.Token.Expired(now) {
 		return fault.New(fault.InvalidUser, "expiry %s: must be after %s, the time on the leader",
-			time.UnixMilli(m.Token.Expires).UTC().Format(time.RFC3339), now.UTC().Format(time.RFC3339))
+			m.Token.Expires.UTC().Format(time.RFC3339), now.UTC().Format(time.RFC3339))
 	}
-	if old := t.users[m.Name]; old != nil && len(old.Tokens) == wire.MaxTokens {
+	if old := t.users[m.Name]; old != nil && len(old.Tokens) == api.MaxTokens {
 		u := *old
-		u.deleteTokens(func(token wire.Token) bool { return token.Expired(now) })
+		u.deleteTokens(func(token api.Token) bool { return token.Expired(now) })
 		t.users[m.Name] = &u
 	}
-	m.Token.Created = now.UnixMilli()
+	m.Token.Created = now.UTC().Truncate(time.Millisecond)
 	return t.apply(m)
 }
 
 // findToken returns the index of the token with an id, or -1.
 func (u *User) findToken(id string) int {
-	return slices.IndexFunc(u.Tokens, func(token wire.Token) bool { return token.ID == id })
+	return slices.IndexFunc(u.Tokens, func(token api.Token) bool { return token.ID == id })
 }
 
-func (u *User) addToken(token wire.Token, hash wire.TokenHash) error {
-	if len(u.Tokens) == wire.MaxTokens {
-		return fault.New(fault.InvalidUser, "user %s has the maximum of %d tokens: revoke some", u.Name, wire.MaxTokens)
+func (u *User) addToken(token api.Token, hash api.TokenHash) error {
+	if len(u.Tokens) == api.MaxTokens {
+		return fault.New(fault.InvalidUser, "user %s has the maximum of %d tokens: revoke some", u.Name, api.MaxTokens)
 	}
 	token.ID = hash.ID()
 	u.Tokens, u.hashes = append(slices.Clip(u.Tokens), token), append(slices.Clip(u.hashes), hash)
@@ -117,12 +123,12 @@ func (u *User) revokeToken(id string) error {
 	if u.findToken(id) < 0 {
 		return fault.New(fault.UnknownUser, "user %s has no token with the id %q", u.Name, id)
 	}
-	u.deleteTokens(func(token wire.Token) bool { return token.ID == id })
+	u.deleteTokens(func(token api.Token) bool { return token.ID == id })
 	return nil
 }
 
 // deleteTokens deletes the tokens that fulfil a condition. It builds new slices, because older tables share the old ones.
-func (u *User) deleteTokens(condition func(wire.Token) bool) {
+func (u *User) deleteTokens(condition func(api.Token) bool) {
 	tokens, hashes := u.Tokens, u.hashes
 	u.Tokens, u.hashes = nil, nil
 	for i, token := range tokens {

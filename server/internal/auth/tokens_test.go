@@ -10,27 +10,30 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
-	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/fault"
 )
 
-func createToken(name, text string) wire.UserChangeRequest {
-	return wire.UserChangeRequest{Op: wire.UserCreateToken, Name: name, TokenHash: wire.HashToken(text)}
+func createToken(name, text string) UserChange {
+	return UserChange{Op: UserCreateToken, Name: name, TokenHash: api.HashToken(text)}
 }
 
-func revokeToken(name, text string) wire.UserChangeRequest {
-	return wire.UserChangeRequest{Op: wire.UserRevokeToken, Name: name, Token: wire.Token{ID: wire.HashToken(text).ID()}}
+func revokeToken(name, text string) UserChange {
+	return UserChange{Op: UserRevokeToken, Name: name, Token: api.Token{ID: api.HashToken(text).ID()}}
 }
 
-func withDetails(m wire.UserChangeRequest, label string, expires int64) wire.UserChangeRequest {
-	m.Token.Label, m.Token.Expires = label, expires
+func withDetails(m UserChange, label string, expires int64) UserChange {
+	m.Token.Label = label
+	if expires != 0 {
+		m.Token.Expires = new(time.UnixMilli(expires).UTC())
+	}
 	return m
 }
 
 // byToken returns the identity of a token as the leader gets it from a follower.
 func byToken(t *testing.T, table *Table, text string) (forwarded Identity) {
-	id, err := table.identifyToken(wire.HashToken(text))
+	id, err := table.identifyToken(api.HashToken(text))
 	require.NoError(t, err)
 	b, err := json.Marshal(id.Author())
 	require.NoError(t, err)
@@ -38,7 +41,7 @@ func byToken(t *testing.T, table *Table, text string) (forwarded Identity) {
 	return forwarded
 }
 
-func tryChange(table *Table, by Identity, changes ...wire.UserChangeRequest) error {
+func tryChange(table *Table, by Identity, changes ...UserChange) error {
 	_, err := table.Change(changes, by)
 	return err
 }
@@ -47,16 +50,16 @@ func TestTokenHasPresentRightsUntilItExpires(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := time.Now().UnixMilli()
 		create := withDetails(createToken("a", "t"), "ci", now+2000)
-		create.Token.ID, create.Token.Created = "forged", 1
+		create.Token.ID, create.Token.Created = "forged", time.UnixMilli(1)
 		table := changed(t, &Table{}, add("root"), add("a"), create)
 		time.Sleep(time.Second)
 		table = changed(t, table, create) // a retry
-		require.Equal(t, []wire.Token{{ID: create.TokenHash.ID(), Label: "ci", Created: now, Expires: now + 2000}}, table.users["a"].Tokens)
+		require.Equal(t, []api.Token{{ID: create.TokenHash.ID(), Label: "ci", Created: time.UnixMilli(now).UTC(), Expires: create.Token.Expires}}, table.users["a"].Tokens)
 
 		id := byToken(t, table, "t")
-		require.False(t, table.rights(&id).May(wire.RightRead, "x"))
-		table = changed(t, table, grant("a", wire.RightRead, "x"))
-		require.True(t, table.rights(&id).May(wire.RightRead, "x"))
+		require.False(t, table.rights(&id).May(api.RightRead, "x"))
+		table = changed(t, table, grant("a", api.RightRead, "x"))
+		require.True(t, table.rights(&id).May(api.RightRead, "x"))
 
 		time.Sleep(time.Second)
 		require.Equal(t, errTokenExpired, table.rights(&id).Err)
@@ -66,10 +69,10 @@ func TestTokenHasPresentRightsUntilItExpires(t *testing.T) {
 }
 
 func TestEndOfToken(t *testing.T) {
-	type changes = []wire.UserChangeRequest
-	second := wire.UserChangeRequest{Op: wire.UserSetCredentials, Name: "a", Credentials: []scram.Credential{credential(scram.SHA512)}}
-	deleteFirst := wire.UserChangeRequest{Op: wire.UserDeleteCredential, Name: "a", Mechanism: scram.SHA256}
-	read := acl("a", wire.RightRead, "x")
+	type changes = []UserChange
+	second := UserChange{Op: UserSetCredentials, Name: "a", Credentials: []scram.Credential{credential(scram.SHA512)}}
+	deleteFirst := UserChange{Op: UserDeleteCredential, Name: "a", Mechanism: scram.SHA256}
+	read := acl("a", api.RightRead, "x")
 	for name, c := range map[string]struct {
 		before, after changes
 		want          error
@@ -77,8 +80,8 @@ func TestEndOfToken(t *testing.T) {
 		"revoked":             {changes{add("a")}, changes{revokeToken("a", "t")}, errTokenRevoked},
 		"another one revoked": {changes{add("a"), createToken("a", "u")}, changes{revokeToken("a", "u")}, nil},
 		"hash reused":         {changes{add("a")}, changes{revokeToken("a", "t"), createToken("root", "t")}, errTokenRevoked},
-		"user added again":    {changes{add("a")}, changes{{Op: wire.UserDelete, Name: "a"}, add("a")}, errTokenRevoked},
-		"new password":        {changes{add("a")}, changes{{Op: wire.UserPassword, Name: "a", Credentials: second.Credentials}}, nil},
+		"user added again":    {changes{add("a")}, changes{{Op: UserDelete, Name: "a"}, add("a")}, errTokenRevoked},
+		"new password":        {changes{add("a")}, changes{{Op: UserPassword, Name: "a", Credentials: second.Credentials}}, nil},
 		"one credential left": {changes{add("a"), second}, changes{deleteFirst}, nil},
 		"only an ACL left":    {changes{add("a"), read}, changes{deleteFirst, second}, errTokenRevoked},
 		"only password left":  {changes{add("a"), read}, changes{revoke(read)}, nil},
@@ -96,7 +99,7 @@ func TestEndOfToken(t *testing.T) {
 }
 
 func TestRightsOnTokens(t *testing.T) {
-	table := changed(t, &Table{}, add("root"), add("a"), add("b"), acl("b", wire.RightAlter, "cluster:kafka-cluster"),
+	table := changed(t, &Table{}, add("root"), add("a"), add("b"), acl("b", api.RightAlter, "cluster:kafka-cluster"),
 		createToken("a", "of a"), createToken("root", "of root"))
 	for name, c := range map[string]struct {
 		by             Identity
@@ -116,20 +119,20 @@ func TestRightsOnTokens(t *testing.T) {
 	}
 	require.NoError(t, tryChange(table, Identity{Name: "root", Certified: true}, createToken("root", "new")))
 	require.ErrorIs(t, tryChange(table, table.claim("a", 0), revokeToken("a", "of root")), fault.UnknownUser)
-	password := wire.UserChangeRequest{Op: wire.UserPassword, Name: "root", Credentials: add("").Credentials}
-	for _, m := range []wire.UserChangeRequest{add("c"), password, grant("a", wire.RightRead, "x"), acl("a", wire.RightRead, "x")} {
+	password := UserChange{Op: UserPassword, Name: "root", Credentials: add("").Credentials}
+	for _, m := range []UserChange{add("c"), password, grant("a", api.RightRead, "x"), acl("a", api.RightRead, "x")} {
 		require.ErrorIs(t, tryChange(table, byToken(t, table, "of root"), m), fault.ClusterForbidden)
 	}
 }
 
 func TestInvalidTokens(t *testing.T) {
-	table := changed(t, &Table{}, add("root"), add("a"), acl("*", wire.RightRead, "x"), createToken("a", "t"))
+	table := changed(t, &Table{}, add("root"), add("a"), acl("*", api.RightRead, "x"), createToken("a", "t"))
 	sameID, fresh := createToken("a", "t"), createToken("a", "new")
 	sameID.TokenHash[31]++
-	for _, m := range []wire.UserChangeRequest{
+	for _, m := range []UserChange{
 		createToken("*", "new"), createToken("@key", "new"), createToken("root", "t"), sameID, withDetails(createToken("a", "t"), "other", 0),
-		withDetails(fresh, "a\n", 0), withDetails(fresh, "\xff", 0), withDetails(fresh, strings.Repeat("x", wire.MaxTokenLabel+1), 0),
-		withDetails(fresh, "", 1), withDetails(fresh, "", -1),
+		withDetails(fresh, "a\n", 0), withDetails(fresh, "\xff", 0), withDetails(fresh, strings.Repeat("x", api.MaxTokenLabel+1), 0),
+		withDetails(fresh, "", 1), withDetails(fresh, "", -1), withDetails(fresh, "", 1<<60),
 	} {
 		require.ErrorIs(t, tryChange(table, byKey, m), fault.InvalidUser, "%+v", m)
 	}
@@ -139,23 +142,23 @@ func TestInvalidTokens(t *testing.T) {
 func TestLimitOfTokensPerUser(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table := changed(t, &Table{}, add("root"), withDetails(createToken("root", "brief"), "", time.Now().UnixMilli()+1))
-		for i := range wire.MaxTokens - 1 {
+		for i := range api.MaxTokens - 1 {
 			table = changed(t, table, createToken("root", fmt.Sprint(i)))
 		}
 		require.ErrorContains(t, tryChange(table, byKey, createToken("root", "new")), "maximum of 100 tokens")
 		require.NoError(t, tryChange(table, byKey, createToken("root", "0")), "a retry")
 		time.Sleep(time.Millisecond)
-		require.Len(t, changed(t, table, createToken("root", "new")).tokens, wire.MaxTokens)
+		require.Len(t, changed(t, table, createToken("root", "new")).tokens, api.MaxTokens)
 	})
 }
 
 func TestTokensLeaveRoomForAdministrators(t *testing.T) {
 	table := changed(t, &Table{}, add("root"), add("a"), createToken("a", "t"))
 	for i := range maxTokenBytes / 500 {
-		require.NoError(t, table.apply(acl(fmt.Sprintf("%0250d", i), wire.RightRead, "x")))
+		require.NoError(t, table.apply(acl(fmt.Sprintf("%0250d", i), api.RightRead, strings.Repeat("x", 200))))
 	}
 	a := table.claim("a", 0)
-	require.ErrorContains(t, tryChange(table, a, createToken("a", "new")), "more than 786432 bytes")
+	require.ErrorContains(t, tryChange(table, a, createToken("a", "new")), "more than 1572864 bytes")
 	require.NoError(t, tryChange(table, a, revokeToken("a", "t")))
 	require.NoError(t, tryChange(table, table.claim("root", 0), add("b"), createToken("a", "new")))
 }

@@ -2,47 +2,40 @@
 // follows the [Table] of users, with their credentials, grants and tokens, and returns the [Rights] of an [Identity]. Tables and
 // users never change, so they are safe for concurrent use.
 //
-// A table is stored as the value of one record:
-//
-//	| bytes | field                                                                                      |
-//	|-------|--------------------------------------------------------------------------------------------|
-//	| 0     | version: 2                                                                                 |
-//	| 1-32  | random seed for the salts of users that do not exist                                       |
-//	| 33-   | frames of net/PROTOCOL.md: for each user, sorted by name, the user change request that adds |
-//	|       | it with its 0 to 2 credentials, and then one for each of its grants and tokens             |
+// A table is stored as the value of one record, which is the JSON of a [storedTable]. TestGolden has an example.
 //
 // Kafka's ACLs can name a user before it has a password, and outlive the password. So a user is in the table as long as it has a
-// credential or a grant. The ACLs for all users belong to the name [wire.Everyone], which cannot log in.
+// credential or a grant. The ACLs for all users belong to the name [api.Everyone], which cannot log in.
 // Tokens do not keep a user in the table.
 package auth
 
 import (
-	"bytes"
 	"crypto/hmac"
 	"crypto/sha256"
+	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
-	"github.com/zue-log/zue/net/wire"
 )
 
 const (
-	// maxBytes bounds an encoded table, because each change appends all of it.
-	maxBytes = 1 << 20
-	version  = 2
+	// MaxBytes bounds an encoded table, because each change appends all of it.
+	MaxBytes = 2 << 20
+	version  = 3
 )
 
 // User is a user with its credentials, sorted by their mechanisms. The zero value has no grants.
 type User struct {
-	wire.User
+	api.User
 	Credentials []scram.Credential
 
-	hashes []wire.TokenHash // of Tokens, in the same order
+	hashes []api.TokenHash // of Tokens, in the same order
 }
 
 // Credential returns the credential of a mechanism, or nil. For mechanism 0, it returns the first one.
@@ -56,17 +49,17 @@ func (u *User) Credential(m scram.Mechanism) *scram.Credential {
 }
 
 // Everything is the grant that makes an administrator.
-var Everything = wire.Grant{Right: wire.RightAdmin, Pattern: "*"}
+var Everything = api.Grant{Right: api.RightAdmin, Pattern: "*"}
 
 func (u *User) administrator() bool { return slices.Contains(u.Grants, Everything) }
 
-func onGroups(g wire.Grant) bool { return strings.HasPrefix(g.Pattern, wire.GroupPrefix) }
+func onGroups(g api.Grant) bool { return strings.HasPrefix(g.Pattern, api.GroupPrefix) }
 
-func onTransactions(g wire.Grant) bool { return strings.HasPrefix(g.Pattern, wire.TransactionPrefix) }
+func onTransactions(g api.Grant) bool { return strings.HasPrefix(g.Pattern, api.TransactionPrefix) }
 
-func onCluster(g wire.Grant) bool { return strings.HasPrefix(g.Pattern, wire.ClusterPrefix) }
+func onCluster(g api.Grant) bool { return strings.HasPrefix(g.Pattern, api.ClusterPrefix) }
 
-func onTopics(g wire.Grant) bool { return !onGroups(g) && !onTransactions(g) && !onCluster(g) }
+func onTopics(g api.Grant) bool { return !onGroups(g) && !onTransactions(g) && !onCluster(g) }
 
 // Matches reports whether the pattern of a grant covers a name.
 func Matches(pattern, name string) bool {
@@ -78,10 +71,10 @@ func Matches(pattern, name string) bool {
 type Table struct {
 	seed     [32]byte
 	users    map[string]*User
-	tokens   map[wire.TokenHash]ownedToken
-	everyone []wire.Grant // the ACLs for all users
-	reserved []string     // the patterns of all grants that allow using consumer groups
-	version  uint64       // in the log: see [statelog.Follower.Version]
+	tokens   map[api.TokenHash]ownedToken
+	everyone []api.Grant // the ACLs for all users
+	reserved []string    // the patterns of all grants that allow using consumer groups
+	version  uint64      // in the log: see [statelog.Follower.Version]
 }
 
 // List returns all users, sorted by name. The caller must not modify them.
@@ -102,16 +95,39 @@ func (t *Table) claim(name string, m scram.Mechanism) Identity {
 	return Identity{Name: name, Credential: invented}
 }
 
+// storedTable is the format of a table in the log.
+type storedTable struct {
+	Version int          `json:"version"`
+	Seed    []byte       `json:"seed"`  // 32 random bytes, for the salts of users that do not exist
+	Users   []storedUser `json:"users"` // sorted by name
+}
+
+type storedUser struct {
+	Name        string             `json:"name"`
+	Credentials []scram.Credential `json:"credentials,omitempty"`
+	Grants      []api.Grant        `json:"grants,omitempty"`
+	Tokens      []storedToken      `json:"tokens,omitempty"`
+}
+
+type storedToken struct {
+	Hash    api.TokenHash `json:"hash"`
+	Label   string        `json:"label,omitempty"`
+	Created time.Time     `json:"created"`
+	Expires *time.Time    `json:"expires,omitempty"`
+}
+
 func (t *Table) encode() []byte {
-	b := append([]byte{version}, t.seed[:]...)
+	stored := storedTable{Version: version, Seed: t.seed[:]}
 	for _, u := range t.List() {
-		b = wire.UserChangeRequest{Op: wire.UserAdd, Name: u.Name, Credentials: u.Credentials}.AppendTo(b)
-		for _, g := range u.Grants {
-			b = wire.UserChangeRequest{Op: wire.UserGrant, Name: u.Name, Grant: g}.AppendTo(b)
-		}
+		s := storedUser{Name: u.Name, Credentials: u.Credentials, Grants: u.Grants}
 		for i, token := range u.Tokens {
-			b = wire.UserChangeRequest{Op: wire.UserCreateToken, Name: u.Name, Token: token, TokenHash: u.hashes[i]}.AppendTo(b)
+			s.Tokens = append(s.Tokens, storedToken{u.hashes[i], token.Label, token.Created, token.Expires})
 		}
+		stored.Users = append(stored.Users, s)
+	}
+	b, err := json.Marshal(stored)
+	if err != nil { // checkToken has refused such times. Writing an empty table instead would lock out all users
+		panic(err)
 	}
 	return b
 }
@@ -121,45 +137,57 @@ var ErrFormat = errors.New("invalid table of users")
 
 // Parse parses the result of [Table.Change]. The table does not refer to b.
 func Parse(b []byte) (*Table, error) {
+	var stored storedTable
+	if err := json.Unmarshal(b, &stored); err != nil {
+		return nil, fmt.Errorf("%w: %v", ErrFormat, err)
+	}
 	t := &Table{users: map[string]*User{}}
-	if len(b) < 1+len(t.seed) || b[0] != version {
+	if stored.Version != version || len(stored.Seed) != len(t.seed) {
 		return nil, fmt.Errorf("%w: it does not have version %d", ErrFormat, version)
 	}
-	frames := wire.NewDecoder(bytes.NewReader(b[1+copy(t.seed[:], b[1:]):]), maxBytes)
-	for {
-		f, err := frames.Read()
-		if err == io.EOF {
-			t.index()
-			return t, nil
-		}
-		var m wire.UserChangeRequest
-		if err == nil {
-			m, err = wire.Parse[wire.UserChangeRequest](f.Payload)
-		}
-		if err == nil {
-			err = checkFields(m)
-		}
-		if err == nil {
-			err = t.apply(m)
-		}
-		if err != nil {
+	copy(t.seed[:], stored.Seed)
+	for _, u := range stored.Users {
+		if err := t.restore(u); err != nil {
 			return nil, fmt.Errorf("%w: %v", ErrFormat, err)
 		}
 	}
+	t.index()
+	return t, nil
+}
+
+// restore adds a stored user, with the same checks as for the changes that have made it.
+func (t *Table) restore(u storedUser) error {
+	changes := []UserChange{{Op: UserAdd, Name: u.Name, Credentials: u.Credentials}}
+	for _, g := range u.Grants {
+		changes = append(changes, UserChange{Op: UserGrant, Name: u.Name, Grant: g})
+	}
+	for _, s := range u.Tokens {
+		token := api.Token{Label: s.Label, Created: s.Created, Expires: s.Expires}
+		changes = append(changes, UserChange{Op: UserCreateToken, Name: u.Name, Token: token, TokenHash: s.Hash})
+	}
+	for _, m := range changes {
+		if err := checkFields(m); err != nil {
+			return err
+		}
+		if err := t.apply(m); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // index fills in the fields that follow from the users.
 func (t *Table) index() {
-	t.tokens = map[wire.TokenHash]ownedToken{}
+	t.tokens = map[api.TokenHash]ownedToken{}
 	for name, u := range t.users {
 		for i, hash := range u.hashes {
 			t.tokens[hash] = ownedToken{&u.Tokens[i], u}
 		}
-		if name == wire.Everyone {
+		if name == api.Everyone {
 			t.everyone = u.Grants
 		}
 		for _, g := range u.Grants {
-			if onGroups(g) && includes(g, wire.RightRead) {
+			if onGroups(g) && includes(g, api.RightRead) {
 				t.reserved = append(t.reserved, g.Pattern)
 			}
 		}

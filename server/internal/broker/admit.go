@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/storage"
@@ -65,7 +65,7 @@ func (c *Caller) checkBatch(a *Append, b *Batch, listed int) error {
 	if a.Imported && !c.Administrator() {
 		return c.CheckAdministrator()
 	}
-	number, err := c.ResolveOnLeader(wire.RightWrite, &b.To)
+	number, err := c.ResolveOnLeader(api.RightWrite, &b.To)
 	if err != nil {
 		return err
 	}
@@ -178,6 +178,3 @@ func (b *Broker) noteRefusal(client string, to *PartitionRef, err error) {
 	}
 	b.Logger.Warn("refused a batch", "client", client, where, "err", err, "refused_since_start", count)
 }
-
-// RefusedBatches returns how many batches and single records the node has refused because of their contents.
-func (b *Broker) RefusedBatches() uint64 { return b.refusals.count.Load() }

@@ -7,7 +7,6 @@ import (
 	"sync/atomic"
 
 	"github.com/zue-log/zue/net/api"
-	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
@@ -287,7 +286,7 @@ func (r *Run) Takes(partition uint32, size int) bool {
 // timestamp, and stay valid until AppendRun. The topic's max.message.bytes applies to a batch with only this record.
 func (c *Caller) AddRecord(r *Run, partition uint32, rec batch.Record, size int) error {
 	if len(r.records) == 0 {
-		_, err := c.ResolveOnLeader(wire.RightWrite, &PartitionRef{number: partition})
+		_, err := c.ResolveOnLeader(api.RightWrite, &PartitionRef{number: partition})
 		policy, _ := c.broker.policy(partition)
 		if err == nil && policy.Importing {
 			err = errImporting

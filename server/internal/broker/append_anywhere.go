@@ -64,7 +64,7 @@ func (c *Caller) PrepareAppend() error {
 // resolveBatches finds the partition of each batch, and checks that the caller may write to it.
 func (c *Caller) resolveBatches(batches forwardedBatches) error {
 	for i := range batches {
-		if _, err := c.Resolve(wire.RightWrite, &batches[i].To); err != nil {
+		if _, err := c.Resolve(api.RightWrite, &batches[i].To); err != nil {
 			return err
 		}
 	}
@@ -74,7 +74,7 @@ func (c *Caller) resolveBatches(batches forwardedBatches) error {
 // AppendRecord appends a record without a timestamp, and returns its offset. It needs the right write, and this node must lead. The
 // records of concurrent calls share a batch, which is faster than a batch for each.
 func (c *Caller) AppendRecord(p PartitionRef, rec batch.Record) (offset uint64, err error) {
-	number, err := c.Resolve(wire.RightWrite, &p)
+	number, err := c.Resolve(api.RightWrite, &p)
 	if err != nil {
 		return 0, err
 	}

@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/net/api"
-	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
@@ -39,7 +38,7 @@ type Options struct {
 	Users   *auth.Store
 	Limits  *limit.Limits
 	// Describe adds what only the broker's owner knows to a status.
-	Describe func(*wire.Status)
+	Describe func(*api.Status)
 	// SettingUp reports whether the owner has yet to create the users and topics that the node should start with.
 	SettingUp func() bool
 	// DiskTight is [replication.Node.DiskTight], except in tests.
@@ -77,9 +76,10 @@ func New(o Options) *Broker {
 	Handle(b, forwardAppend, (*Caller).appendForwarded)
 	Handle(b, newProducerID, (*Caller).createProducerID)
 	Handle(b, describeQuorum, (*Caller).describeQuorum)
-	Handle(b, commitTopics, (*Caller).commitTopics)
-	Handle(b, commitUsers, (*Caller).commitUsers)
-	Handle(b, api.RaiseLevel, (*Caller).raiseLevel)
+	b.handleTopicReads()
+	b.handleTopicChanges()
+	b.handleUsers()
+	b.handleCluster()
 	b.tasks.Go(b.logOutages)
 	if o.ScrubInterval > 0 {
 		b.tasks.Go(b.scrubRegularly)

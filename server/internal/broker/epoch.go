@@ -3,7 +3,7 @@ package broker
 import (
 	"math"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/storage"
 )
@@ -54,7 +54,7 @@ func (c *Caller) CheckEpoch(current int32) error {
 // EndOfEpoch returns the offset at which a leader epoch has ended in a partition, or the partition's end for the current epoch.
 // For NoEpoch and for future epochs, it returns -1. It needs the right describe.
 func (c *Caller) EndOfEpoch(p PartitionRef, epoch int32) (int64, error) {
-	bounds, err := c.bounds(wire.RightDescribe, &p)
+	bounds, err := c.bounds(api.RightDescribe, &p)
 	switch current := c.Epoch(); {
 	case err != nil, epoch == NoEpoch, epoch > current:
 		return -1, err
@@ -79,7 +79,7 @@ func (c *Caller) EndOfEpoch(p PartitionRef, epoch int32) (int64, error) {
 // It needs the right describe. If it cannot tell, it returns NoEpoch, with which clients still work.
 func (c *Caller) EpochAt(p PartitionRef, offset uint64) int32 {
 	c.Meter.Yield()
-	bounds, err := c.bounds(wire.RightDescribe, &p)
+	bounds, err := c.bounds(api.RightDescribe, &p)
 	if err != nil {
 		return NoEpoch
 	}

@@ -3,7 +3,7 @@ package broker
 import (
 	"slices"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
@@ -40,7 +40,7 @@ func (f *Fetch) readInOrder() {
 
 // readBounds returns all partitions with their bounds, or with an error.
 func (f *Fetch) readBounds() []Fetched {
-	topics := resolver{caller: &f.caller, right: wire.RightRead}
+	topics := resolver{caller: &f.caller, right: api.RightRead}
 	all := make([]Fetched, len(f.Partitions))
 	for i := range all {
 		p := &all[i]

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/partition"
@@ -105,7 +106,7 @@ func (f *Fetch) readInRounds() {
 
 // firstRound puts the partitions into the answer. It returns the positions in it of the partitions that have further batches.
 func (f *Fetch) firstRound() (unfinished []int) {
-	topics := resolver{caller: &f.caller, right: wire.RightRead}
+	topics := resolver{caller: &f.caller, right: api.RightRead}
 	var first Fetched
 	for i := range f.Partitions {
 		p, fits := f.readPartition(&topics, i)

@@ -20,7 +20,7 @@ type Inventory struct {
 }
 
 // Inventory returns the inventory of this node, if the caller has a right on the cluster.
-func (c *Caller) Inventory(right wire.Right) (*Inventory, error) {
+func (c *Caller) Inventory(right api.Right) (*Inventory, error) {
 	if err := c.CheckCluster(right); err != nil {
 		return nil, err
 	}
@@ -83,8 +83,8 @@ func (b *Broker) measure(number uint32, u catalog.Usage) (int64, error) {
 }
 
 // Disk returns the data directory, and the state of its machine.
-func (v *Inventory) Disk() (dir string, host wire.HostStatus, err error) {
-	var st wire.Status
+func (v *Inventory) Disk() (dir string, host api.HostStatus, err error) {
+	var st api.Status
 	v.broker.Describe(&st)
 	dir, err = filepath.Abs(v.broker.Dir)
 	return dir, st.Host, v.broker.Fault(err)
@@ -92,7 +92,7 @@ func (v *Inventory) Disk() (dir string, host wire.HostStatus, err error) {
 
 // Quorum is the state of all members, which only the leader knows.
 type Quorum struct {
-	wire.ClusterStatus
+	api.ClusterStatus
 	// Committed and End are global offsets of the leader's log.
 	Committed, End uint64
 }
@@ -101,7 +101,7 @@ var describeQuorum = api.Op[api.None, Quorum]{Name: "cluster.quorum", OnLeader: 
 
 func (c *Caller) describeQuorum(api.None) (Quorum, error) {
 	b := c.broker
-	var st wire.Status
+	var st api.Status
 	committed := b.Log.EndOffset()
 	b.Cluster.Describe(&st, b.Sync)
 	return Quorum{*st.Cluster, committed, max(st.EndOffset, committed)}, nil
@@ -109,7 +109,7 @@ func (c *Caller) describeQuorum(api.None) (Quorum, error) {
 
 // Quorum asks the leader for the state of all members. It needs the right describe on the cluster.
 func (c *Caller) Quorum() (Quorum, error) {
-	if err := c.CheckCluster(wire.RightDescribe); err != nil {
+	if err := c.CheckCluster(api.RightDescribe); err != nil {
 		return Quorum{}, err
 	}
 	q, _, err := attempt(c, describeQuorum, struct{}{})

@@ -36,10 +36,15 @@ func Handle[A, R any](b *Broker, op api.Op[A, R], handler func(*Caller, A) (R, e
 	row := &Operation{Spec: api.Spec(op), Argument: reflect.TypeFor[A](), Result: reflect.TypeFor[R](), handler: handler}
 	row.Schema = sync.OnceValue(func() *argument.Schema { return argument.SchemaOf(row.Argument) })
 	row.fromClient = func(c *Caller, encoded []byte) (any, error) {
+		taken := c.Meter.Taken()
+		if err := c.Meter.Take(argument.Memory(encoded)); err != nil {
+			return nil, err
+		}
 		var a A
 		if err := row.Schema().Decode(encoded, &a); err != nil {
 			return nil, err
 		}
+		c.Meter.Keep(taken) // the protocol has paid for the decoded argument
 		return Call(c, op, a)
 	}
 	row.fromNode = func(c *Caller, encoded []byte) (any, error) {
@@ -73,9 +78,6 @@ func (op *Operation) Invoke(c *Caller, encoded []byte) ([]byte, error) {
 		if err := cmp.Or(c.CheckMember(), c.Err); err != nil {
 			return nil, err
 		}
-	}
-	if err := c.Meter.Take(argument.Memory(encoded)); err != nil {
-		return nil, err
 	}
 	result, err := op.fromClient(c, encoded)
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/internal/units"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
@@ -151,13 +151,13 @@ func (b *Broker) obstacles() (found [numReasons]string) {
 }
 
 // refusalStatus returns the state of each reason, in their order. It does not call the node.
-func (b *Broker) refusalStatus() []wire.RefusalStatus {
-	obstacles, all := b.obstacles(), make([]wire.RefusalStatus, numReasons)
+func (b *Broker) refusalStatus() []api.RefusalStatus {
+	obstacles, all := b.obstacles(), make([]api.RefusalStatus, numReasons)
 	b.outages.mu.Lock()
 	defer b.outages.mu.Unlock()
 	for r, cause := range obstacles {
 		o := &b.outages.of[r]
-		all[r] = wire.RefusalStatus{Reason: reasons[r].label, Count: o.failures}
+		all[r] = api.RefusalStatus{Reason: reasons[r].label, Count: o.failures}
 		switch {
 		case cause != "":
 			o.shownAt = time.Now()

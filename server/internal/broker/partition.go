@@ -6,6 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -51,7 +52,7 @@ func (p *PartitionRef) wholeLog() bool { return !p.named && p.number == wire.Who
 
 // Resolve returns the number of a partition in the log, if the caller has a right on its topic. All methods for partitions
 // begin with it. p remembers the number, so it never refers to a topic that is created again.
-func (c *Caller) Resolve(right wire.Right, p *PartitionRef) (uint32, error) {
+func (c *Caller) Resolve(right api.Right, p *PartitionRef) (uint32, error) {
 	r := resolver{caller: c, right: right}
 	return r.resolve(p)
 }
@@ -60,7 +61,7 @@ func (c *Caller) Resolve(right wire.Right, p *PartitionRef) (uint32, error) {
 // that topic. Rights and topics can change, so each pass over a request needs a new resolver.
 type resolver struct {
 	caller *Caller
-	right  wire.Right
+	right  api.Right
 
 	topic Topic        // the last one that has passed the check
 	key   PartitionRef // the topicKey for which it was checked
@@ -100,7 +101,7 @@ func (r *resolver) resolve(p *PartitionRef) (uint32, error) {
 
 // topicOf returns the topic of p, if the caller has a right on it. The result has no partitions if the topic does not exist, or
 // p has its number already. If p has an id, topicOf adds the topic's name to p, even if the right is missing.
-func (c *Caller) topicOf(right wire.Right, p *PartitionRef) (t Topic, err error) {
+func (c *Caller) topicOf(right api.Right, p *PartitionRef) (t Topic, err error) {
 	switch {
 	case p.numbered: // only the right can have changed
 	case p.byID:
@@ -117,7 +118,7 @@ func (c *Caller) topicOf(right wire.Right, p *PartitionRef) (t Topic, err error)
 }
 
 // checkNumber checks that a partition exists, and that the caller has a right on its topic.
-func (c *Caller) checkNumber(right wire.Right, number uint32) error {
+func (c *Caller) checkNumber(right api.Right, number uint32) error {
 	b := c.broker
 	if c.Err != nil || number == wire.WholeLog {
 		return c.CheckAdministrator()
@@ -140,7 +141,7 @@ func (c *Caller) checkNumber(right wire.Right, number uint32) error {
 
 // ResolveOnLeader is like Resolve, for requests that only the leader answers. It refuses an unknown partition only on the leader
 // and after a barrier, because a new leader may not have applied all changes of topics yet.
-func (c *Caller) ResolveOnLeader(right wire.Right, p *PartitionRef) (uint32, error) {
+func (c *Caller) ResolveOnLeader(right api.Right, p *PartitionRef) (uint32, error) {
 	number, err := c.Resolve(right, p)
 	if err == nil || c.caughtUp || !mayExist(err) {
 		return number, err
@@ -165,9 +166,9 @@ func mayExist(err error) bool {
 type Bounds = catalog.View
 
 // Bounds returns the bounds of a partition on this node. It needs the right describe.
-func (c *Caller) Bounds(p PartitionRef) (Bounds, error) { return c.bounds(wire.RightDescribe, &p) }
+func (c *Caller) Bounds(p PartitionRef) (Bounds, error) { return c.bounds(api.RightDescribe, &p) }
 
-func (c *Caller) bounds(right wire.Right, p *PartitionRef) (Bounds, error) {
+func (c *Caller) bounds(right api.Right, p *PartitionRef) (Bounds, error) {
 	r := resolver{caller: c, right: right}
 	return r.bounds(p)
 }
@@ -202,7 +203,7 @@ func (c *Caller) StableEnd() uint64 { return c.broker.logBounds().Stable }
 func (c *Caller) PartitionName(number uint32) (topic string, index int32, ok bool) {
 	t, _ := c.broker.catalog.TopicOf(number)
 	at, found := slices.BinarySearch(t.Partitions, number)
-	return t.Name, int32(at), found && c.May(wire.RightDescribe, t.Name)
+	return t.Name, int32(at), found && c.May(api.RightDescribe, t.Name)
 }
 
 // Stored returns the number of offsets that readers of a topic see, and about the length of their batches. It is cheap. The caller
@@ -232,7 +233,7 @@ func (c *Caller) TieredSize(number uint32) uint64 {
 
 // LocalStart returns the offset before which the records of a partition are in the bucket, or 0 if none is. It needs the right describe.
 func (c *Caller) LocalStart(p PartitionRef) (uint64, error) {
-	number, err := c.Resolve(wire.RightDescribe, &p)
+	number, err := c.Resolve(api.RightDescribe, &p)
 	if err != nil {
 		return 0, err
 	}

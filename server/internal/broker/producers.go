@@ -1,7 +1,7 @@
 package broker
 
 import (
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
@@ -27,7 +27,7 @@ type PartitionProducers struct {
 func (c *Caller) Producers(partitions []PartitionRef) ([]PartitionProducers, error) {
 	result, numbers := make([]PartitionProducers, len(partitions)), make([]uint32, len(partitions))
 	for i := range partitions {
-		numbers[i], result[i].Err = c.Resolve(wire.RightRead, &partitions[i])
+		numbers[i], result[i].Err = c.Resolve(api.RightRead, &partitions[i])
 	}
 	leave, err := c.Meter.EnterScan()
 	if err != nil {

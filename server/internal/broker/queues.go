@@ -5,7 +5,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/storage"
@@ -45,7 +45,7 @@ type Span struct {
 // Batches passes the first batches of a span to visit. They are valid during the call. It returns the offset at which the span continues:
 // visit has got all records before it. It needs the right read.
 func (c *Caller) Batches(s Span, visit func([]storage.PartitionBatch)) (next uint64, err error) {
-	bounds, err := c.bounds(wire.RightRead, &s.Partition)
+	bounds, err := c.bounds(api.RightRead, &s.Partition)
 	if err != nil {
 		return s.From, err
 	}
@@ -128,7 +128,7 @@ func (c *Caller) CheckBatch(b *Batch) error {
 // CheckRecord returns an error unless the caller may append a record without a timestamp to a partition. It returns the length of the
 // longest batch that the partition accepts, without its frame.
 func (c *Caller) CheckRecord(p PartitionRef, rec *batch.Record) (maxBody int, err error) {
-	number, err := c.Resolve(wire.RightWrite, &p)
+	number, err := c.Resolve(api.RightWrite, &p)
 	if err != nil {
 		return 0, err
 	}

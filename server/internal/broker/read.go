@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/server/internal/cluster"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -20,7 +20,7 @@ const NoTime = partition.NoTime
 
 // Record returns one committed record without its headers. It needs the right read. The record is valid until the lease is released.
 func (c *Caller) Record(p PartitionRef, offset uint64) (batch.Record, storage.Lease, error) {
-	number, err := c.Resolve(wire.RightRead, &p)
+	number, err := c.Resolve(api.RightRead, &p)
 	if err != nil {
 		return batch.Record{}, storage.Lease{}, err
 	}
@@ -38,7 +38,7 @@ func (c *Caller) Record(p PartitionRef, offset uint64) (batch.Record, storage.Le
 // OffsetForTime returns the offset and the timestamp of a partition's first record with a timestamp of at least ms, or else the
 // partition's end and NoTime. It needs the right describe. For the whole log, it returns no timestamp.
 func (c *Caller) OffsetForTime(p PartitionRef, ms int64) (offset uint64, at int64, err error) {
-	if _, err := c.Resolve(wire.RightDescribe, &p); err != nil {
+	if _, err := c.Resolve(api.RightDescribe, &p); err != nil {
 		return 0, NoTime, err
 	}
 	err = c.timedScan(func() (err error) {
@@ -60,7 +60,7 @@ func searchFault(err error, ms int64, offset uint64) error {
 // LatestRecord returns the offset and the timestamp of a partition's first record with the greatest timestamp. Otherwise, it is like
 // OffsetForTime.
 func (c *Caller) LatestRecord(p PartitionRef) (offset uint64, at int64, err error) {
-	number, err := c.Resolve(wire.RightDescribe, &p)
+	number, err := c.Resolve(api.RightDescribe, &p)
 	if err != nil {
 		return 0, NoTime, err
 	}

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/internal/units"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/storage"
@@ -78,7 +78,7 @@ func (c *Caller) NewReader(topics []string, partition int) (*Reader, error) {
 	identity := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, cluster), uint64(partition))
 	var summed []byte
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(topics))) {
-		if err := c.CheckTopic(wire.RightRead, name); err != nil {
+		if err := c.CheckTopic(api.RightRead, name); err != nil {
 			return nil, err
 		}
 		t, err := c.FindTopic(name)
@@ -173,7 +173,7 @@ func (r *Reader) Remaining() (before, after uint64) {
 func (r *Reader) eachPlace(do func(p *place, number uint32, b Bounds) error) error {
 	c := r.caller
 	return c.scan(func() error {
-		began, topics := time.Now(), resolver{caller: c, right: wire.RightRead}
+		began, topics := time.Now(), resolver{caller: c, right: api.RightRead}
 		c.downloads.waited = 0
 		return c.EachPartition(len(r.places), func(i int) error {
 			if time.Since(began)-c.downloads.waited > c.broker.Limits.Timeouts.Frame {

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -36,7 +37,7 @@ const (
 
 // Setting is a setting of a topic.
 type Setting struct {
-	wire.Setting
+	api.Setting
 	Type    SettingType
 	Default string // the value for topics that do not have the setting
 	// Configured says that an option of the server has changed Default.
@@ -86,7 +87,7 @@ func (c *Caller) settingDefaults() *settingDefaults {
 		if s == catalog.MinInSyncReplicas {
 			value = strconv.Itoa(quorum)
 		}
-		all[i] = Setting{Setting: wire.Setting{Name: s.String(), Value: value}, Type: s.Type(), Default: value, Effective: s.InPolicy()}
+		all[i] = Setting{Setting: api.Setting{Name: s.String(), Value: value}, Type: s.Type(), Default: value, Effective: s.InPolicy()}
 		all[i].Configured = defaults.Default(s) != BuiltinPolicy().Default(s)
 	}
 	c.defaults = &settingDefaults{all, quorum, len(nodes.Voters)}
@@ -98,7 +99,7 @@ func (c *Caller) DefaultSettings() []Setting { return slices.Clone(c.settingDefa
 
 // Settings returns all settings of a topic: its own ones, and the defaults for the others. It needs the right describe-configs.
 func (c *Caller) Settings(name string) ([]Setting, error) {
-	if err := c.CheckTopic(wire.RightDescribeConfigs, name); err != nil {
+	if err := c.CheckTopic(api.RightDescribeConfigs, name); err != nil {
 		return nil, err
 	}
 	own, exists := c.broker.catalog.Settings(name)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
@@ -21,16 +22,16 @@ const (
 )
 
 // Status returns the state of the server. All users may see it. It is a scan: see [limit.Meter.EnterScan].
-func (c *Caller) Status() (wire.Status, error) {
+func (c *Caller) Status() (api.Status, error) {
 	if err := c.checkObserver(); err != nil {
-		return wire.Status{}, err
+		return api.Status{}, err
 	}
 	b, m := c.broker, c.broker.Log.Metrics()
-	st := wire.Status{
+	st := api.Status{
 		Storage: storage.Version, Protocol: wire.ProtocolVersion, Uptime: time.Since(b.Limits.Started).Seconds(), Sync: b.Sync.String(),
 		FirstOffset: m.FirstOffset, FirstChainOffset: b.Log.FirstPlace().Offset, CommittedOffset: m.EndOffset, EndOffset: m.EndOffset,
 		LastIndex: m.LastIndex, DurableIndex: m.DurableIndex, Segments: m.Segments, FileBytes: m.FileBytes,
-		MaxConnections: b.Limits.Plan.Connections, Topics: wire.TopicsStatus{MaxPartitions: b.Limits.Plan.Partitions}, Limits: b.limitsStatus(),
+		MaxConnections: b.Limits.Plan.Connections, Topics: api.TopicsStatus{MaxPartitions: b.Limits.Plan.Partitions}, Limits: b.limitsStatus(),
 	}
 	st.FormatLevel, st.MaxFormatLevel = uint8(b.catalog.Level()), uint8(catalog.MaxLevel)
 	st.Topics.Count, st.Topics.Partitions = b.catalog.Counts()
@@ -38,7 +39,7 @@ func (c *Caller) Status() (wire.Status, error) {
 	for _, l := range c.Busiest(busiestTopics) {
 		if l.Records > 0 {
 			l.Records, l.Bytes = c.Stored(l.Name)
-			st.Topics.Busiest = append(st.Topics.Busiest, wire.TopicStatus(l))
+			st.Topics.Busiest = append(st.Topics.Busiest, api.TopicStatus(l))
 		}
 	}
 	if err := b.failure(); err != nil {
@@ -52,7 +53,7 @@ func (c *Caller) Status() (wire.Status, error) {
 			st.Warnings = append(st.Warnings, refusal.Problem)
 		}
 	}
-	if n := b.badPlaces.Load(); n > 0 && st.Role == wire.RoleAlone { // the node forgets damage that it cannot repair
+	if n := b.badPlaces.Load(); n > 0 && st.Role == api.RoleAlone { // the node forgets damage that it cannot repair
 		st.Cluster.Damaged = int(n)
 		st.Warnings = append(st.Warnings, "the log is damaged, and a single server cannot repair it: restore a backup, or stop the server and run zue-server salvage")
 	}
@@ -61,16 +62,16 @@ func (c *Caller) Status() (wire.Status, error) {
 	b.Keys.Describe(&st)
 	b.Describe(&st)
 	st.Transactions.AbortedRanges, st.Transactions.MaxAbortedRanges = b.catalog.AbortedRanges(), catalog.MaxAborted
-	if oldest := st.Transactions.Oldest; oldest != nil && !c.MayUseTransactionalID(wire.RightDescribe, oldest.ID) {
+	if oldest := st.Transactions.Oldest; oldest != nil && !c.MayUseTransactionalID(api.RightDescribe, oldest.ID) {
 		oldest.ID = ""
 	}
 	return st, nil
 }
 
 // erasureStatus says what keeps removed records on the node's disk.
-func (b *Broker) erasureStatus() wire.ErasureStatus {
+func (b *Broker) erasureStatus() api.ErasureStatus {
 	delay := b.Node.Delay()
-	st := wire.ErasureStatus{OverdueSeconds: delay.Overdue.Seconds(), Waiting: delay.Waiting, TombstoneSeconds: delay.Tombstones.Seconds()}
+	st := api.ErasureStatus{OverdueSeconds: delay.Overdue.Seconds(), Waiting: delay.Waiting, TombstoneSeconds: delay.Tombstones.Seconds()}
 	st.RetentionDisputed = b.Node.RetentionDisputed()
 	if delay.Err != nil {
 		st.Obstacle = delay.Err.Error()
@@ -83,14 +84,14 @@ func (b *Broker) erasureStatus() wire.ErasureStatus {
 }
 
 // Nodes returns the part of the status about the cluster. It is no scan.
-func (c *Caller) Nodes() *wire.ClusterStatus {
-	var st wire.Status
+func (c *Caller) Nodes() *api.ClusterStatus {
+	var st api.Status
 	c.broker.Cluster.Describe(&st, c.broker.Sync)
 	return st.Cluster
 }
 
 // limitsStatus returns how often each limit was reached.
-func (b *Broker) limitsStatus() (all []wire.LimitStatus) {
+func (b *Broker) limitsStatus() (all []api.LimitStatus) {
 	const raise = ": look for a client that misbehaves, or raise --max-memory"
 	l, reached := b.Limits, &b.Limits.Reached
 	for _, row := range []struct {
@@ -115,7 +116,7 @@ func (b *Broker) limitsStatus() (all []wire.LimitStatus) {
 		{"panic", &reached.Panics, "requests have ended with a panic: please report this bug, with the stack in the server's log"},
 	} {
 		count, ago := row.counter.Load()
-		st := wire.LimitStatus{Name: row.name, Count: count, SecondsAgo: ago.Seconds()}
+		st := api.LimitStatus{Name: row.name, Count: count, SecondsAgo: ago.Seconds()}
 		if count > 0 {
 			st.Problem = row.problem
 		}
@@ -124,15 +125,30 @@ func (b *Broker) limitsStatus() (all []wire.LimitStatus) {
 	return all
 }
 
-// Usage has figures for the metrics that the status lacks.
+// Usage has the figures for the metrics.
 type Usage struct {
-	Log         storage.Metrics
-	SentRecords uint64 // to clients, since the start
-	Backups     int64  // in progress
+	api.Status
+	Log            storage.Metrics
+	SentRecords    uint64 // to clients, since the start
+	RefusedBatches uint64 // because of their contents, since the start
+	Backups        int64  // in progress
+	Busiest        []Load
+	Sizes          map[string]uint64 // of the busiest topics, in bytes
 }
 
-// Usage returns the present figures.
-func (b *Broker) Usage() Usage { return Usage{b.Log.Metrics(), b.sentRecords.Load(), b.backups.Load()} }
+// Usage returns the present figures, with those of this number of topics.
+func (b *Broker) Usage(busiestTopics int) Usage {
+	system := b.System()
+	u := Usage{
+		Log: b.Log.Metrics(), SentRecords: b.sentRecords.Load(), RefusedBatches: b.refusals.count.Load(), Backups: b.backups.Load(),
+		Busiest: system.Busiest(busiestTopics), Sizes: map[string]uint64{},
+	}
+	u.Status, _ = system.Status() // only a missing right makes it fail
+	for _, l := range u.Busiest {
+		_, u.Sizes[l.Name] = system.Stored(l.Name)
+	}
+	return u
+}
 
 // Check is the result of a health check.
 type Check struct {

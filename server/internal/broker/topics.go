@@ -38,7 +38,7 @@ func (t Topic) Partition(index int) PartitionRef {
 
 // Topic returns a topic as this node knows it. It needs the right describe.
 func (c *Caller) Topic(name string) (Topic, error) {
-	if err := c.CheckTopic(wire.RightDescribe, name); err != nil {
+	if err := c.CheckTopic(api.RightDescribe, name); err != nil {
 		return Topic{}, err
 	}
 	if t, exists := c.broker.catalog.Lookup(name); exists {
@@ -85,7 +85,7 @@ func (c *Caller) TopicByID(id TopicID) (Topic, error) {
 	switch {
 	case !exists:
 		return Topic{}, cmp.Or(c.CheckCatalog(), error(errUnknownTopicID))
-	case !c.May(wire.RightDescribe, t.Name):
+	case !c.May(api.RightDescribe, t.Name):
 		return Topic{}, cmp.Or(c.Err, error(errHiddenTopic))
 	}
 	return Topic(t), nil
@@ -117,7 +117,7 @@ func (c *Caller) CheckCatalog() error {
 func (c *Caller) Topics(after string) iter.Seq[Topic] {
 	return func(yield func(Topic) bool) {
 		for t := range allTopics(c.broker.catalog, after) {
-			if c.May(wire.RightDescribe, t.Name) && !yield(Topic(t)) {
+			if c.May(api.RightDescribe, t.Name) && !yield(Topic(t)) {
 				return
 			}
 		}
@@ -152,14 +152,14 @@ func (c *Caller) Busiest(n int) []Load {
 
 // Change is a change of one topic, and its outcome.
 type Change struct {
-	Op         wire.TopicOp
+	Op         api.TopicOp
 	Name       string
 	ID         TopicID // unless it is zero, the topic must have this id
 	Partitions uint32  // that the topic will have, if it is created or grows
 	Settings   []SettingChange
-	// Replace makes [wire.AlterTopic] remove all other settings.
+	// Replace makes [api.AlterTopic] remove all other settings.
 	Replace bool
-	// Import makes the change begin an import from Source, finish that of the topic with partition First, or abort one: see [wire.TopicChange].
+	// Import makes the change begin an import from Source, finish that of the topic with partition First, or abort one: see [api.TopicChange].
 	Import bool
 	Source string
 	First  uint32
@@ -171,22 +171,31 @@ type Change struct {
 }
 
 var (
-	errManyChanges   = fault.New(fault.InvalidRequest, "a request can change at most %d topics", wire.MaxTopics)
+	errManyChanges   = fault.New(fault.InvalidRequest, "a request can change at most %d topics", api.MaxTopics)
 	errPartitionRate = fault.New(fault.InvalidTopic,
 		"this user has created too many partitions, and may create only %d per second: retry later", limit.PartitionsPerSecond)
 )
 
+var catalogOps = map[api.TopicOp]catalog.Op{
+	api.CreateTopic: catalog.Create, api.DeleteTopic: catalog.Delete, api.GrowTopic: catalog.Grow, api.AlterTopic: catalog.Alter,
+}
+
 // changeRights has the right that each kind of change needs.
-var changeRights = map[wire.TopicOp]wire.Right{
-	wire.CreateTopic: wire.RightCreate, wire.DeleteTopic: wire.RightDelete, wire.GrowTopic: wire.RightAlter, wire.AlterTopic: wire.RightAlterConfigs,
+var changeRights = map[catalog.Op]api.Right{
+	catalog.Create: api.RightCreate, catalog.Delete: api.RightDelete, catalog.Grow: api.RightAlter,
+	catalog.Alter: api.RightAlterConfigs, catalog.Replace: api.RightAlterConfigs,
 }
 
 // CheckTopicChange checks that the caller has the right for a change.
 func (c *Caller) CheckTopicChange(ch *Change) error {
+	return c.authorizeChange(&catalog.Change{Op: catalogOps[ch.Op], Name: ch.Name, Import: ch.Import})
+}
+
+func (c *Caller) authorizeChange(ch *catalog.Change) error {
 	if ch.Import && !c.Administrator() {
 		return c.CheckAdministrator()
 	}
-	return c.CheckTopic(cmp.Or(changeRights[ch.Op], wire.RightAdmin), ch.Name)
+	return c.CheckTopic(cmp.Or(changeRights[ch.Op], api.RightAdmin), ch.Name)
 }
 
 // ChangeTopics creates, deletes and changes topics, as far as the caller has the rights. The changes are independent of each
@@ -201,7 +210,7 @@ func (c *Caller) ChangeTopics(changes []Change, dryRun bool) error {
 		if ch.Err != nil {
 			continue
 		}
-		if len(pending) == wire.MaxTopics {
+		if len(pending) == api.MaxTopics {
 			ch.Err = errManyChanges
 			continue
 		}
@@ -230,22 +239,22 @@ func (c *Caller) checkChange(ch *Change) (checked catalog.Change, err error) {
 	if err := cmp.Or(c.CheckTopicChange(ch), CheckName(ch.Name)); err != nil {
 		return checked, err
 	}
-	checked = catalog.Change{Op: catalog.Op(ch.Op), Name: ch.Name, ID: ch.ID, Partitions: ch.Partitions, Import: ch.Import, Source: ch.Source}
+	checked = catalog.Change{Op: catalogOps[ch.Op], Name: ch.Name, ID: ch.ID, Partitions: ch.Partitions, Import: ch.Import, Source: ch.Source}
 	if ch.Replace {
 		checked.Op = catalog.Replace
 	}
-	if ch.Import && ch.Op == wire.AlterTopic {
+	if ch.Import && ch.Op == api.AlterTopic {
 		checked.ID = c.broker.catalog.TopicID(catalog.Topic{Partitions: []uint32{ch.First}})
 	}
 	settings, unkept, err := c.parseSettings(ch.Settings)
 	checked.Settings = settings
 	_, exists := c.broker.catalog.Lookup(ch.Name)
-	if unkept != nil && ch.Op == wire.AlterTopic && !exists {
+	if unkept != nil && ch.Op == api.AlterTopic && !exists {
 		unkept = c.missingTopic(ch.Name) // as Kafka answers
 	}
 	err = cmp.Or(err, unkept, ch.Objection)
 	switch {
-	case ch.Op != wire.CreateTopic:
+	case ch.Op != api.CreateTopic:
 		return checked, err
 	case exists && err != nil: // many programs create their topics at each start, and ignore only this error
 		return checked, c.broker.Fault(fmt.Errorf("%w: %q", catalog.ErrExists, ch.Name))
@@ -318,14 +327,10 @@ type topicChanges struct {
 // authorizeChanges checks the permissions on the leader, because a follower may have outdated users.
 func authorizeChanges(c *Caller, request topicChanges) error {
 	for _, ch := range request.Changes {
-		op := wire.TopicOp(ch.Op)
-		if ch.Op == catalog.Replace {
-			op = wire.AlterTopic
-		}
-		if op == wire.CreateTopic && ch.Name == wire.OffsetsTopic {
+		if ch.Op == catalog.Create && ch.Name == wire.OffsetsTopic {
 			continue // the server's own change: see CreateOffsetsTopic
 		}
-		if err := c.CheckTopicChange(&Change{Op: op, Name: ch.Name, Import: ch.Import}); err != nil {
+		if err := c.authorizeChange(&ch); err != nil {
 			return err
 		}
 	}
@@ -396,7 +401,7 @@ func (b *Broker) checkRoom() error {
 
 // OnlyCompacted reports whether a partition's cleanup.policy lacks "delete", and the caller may trim it.
 func (c *Caller) OnlyCompacted(p PartitionRef) bool {
-	number, err := c.Resolve(wire.RightDelete, &p)
+	number, err := c.Resolve(api.RightDelete, &p)
 	policy, _, exists := c.broker.catalog.Policy(number)
 	return err == nil && exists && !policy.Delete
 }

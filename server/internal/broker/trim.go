@@ -5,7 +5,7 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -14,7 +14,7 @@ import (
 
 // Trim is the removal of a partition's records before an offset.
 type Trim struct {
-	Partition PartitionRef
+	Partition PartitionRef // by name, for the log of changes
 	Before    uint64
 
 	// Start is the new log start offset, unless Err is a fault. [Caller.Trim] sets both.
@@ -44,14 +44,9 @@ func (c *Caller) Trim(trims ...*Trim) {
 // checkTrim resolves the partition of a trim, and returns a fault if the caller may not trim it now.
 func (c *Caller) checkTrim(t *Trim) (err error) {
 	b, p := c.broker, &t.Partition
-	t.number, err = c.ResolveOnLeader(wire.RightDelete, p)
+	t.number, err = c.ResolveOnLeader(api.RightDelete, p)
 	if err != nil {
 		return err
-	}
-	if !p.named { // for the log of changes
-		p.topic, _ = b.names.lookup(b.catalog, t.number)
-		topic, _ := b.catalog.Lookup(p.topic)
-		p.index = int32(slices.Index(topic.Partitions, t.number))
 	}
 	if c.Administrator() {
 		return nil

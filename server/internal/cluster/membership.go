@@ -33,7 +33,7 @@ func (c *Cluster) Change(ctx context.Context, do func(context.Context) error) er
 	case errors.Is(err, core.ErrChanging), errors.Is(err, replication.ErrClaimRefused): // the reason counts, even if it comes late
 		return fault.New(fault.ChangeRefused, "%v", err)
 	case errors.Is(err, replication.ErrStopped), ctx.Err() != nil:
-		return ErrUnavailable
+		return fault.New(fault.QuorumFailed, "this node is stopping or too busy, and may have made the change: retry")
 	default:
 		return fault.New(fault.ChangeRefused, "%v", err)
 	}

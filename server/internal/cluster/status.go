@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/internal/units"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
 )
@@ -17,10 +17,10 @@ import (
 const statusTimeout = 2 * time.Second
 
 // Describe adds the state of the cluster to a status.
-func (c *Cluster) Describe(st *wire.Status, sync storage.SyncPolicy) {
-	out := &wire.ClusterStatus{Node: uint16(c.o.Self), Address: c.address(c.o.Self), Voters: []uint16{}}
+func (c *Cluster) Describe(st *api.Status, sync storage.SyncPolicy) {
+	out := &api.ClusterStatus{Node: uint16(c.o.Self), Address: c.address(c.o.Self), Voters: []uint16{}}
 	st.Cluster, out.InSyncChanges = out, c.o.InSyncChanges.Load()
-	st.Role, st.SyncMeaning = wire.RoleAlone, meaning(sync)
+	st.Role, st.SyncMeaning = api.RoleAlone, meaning(sync)
 	ctx, cancel := context.WithTimeout(context.Background(), statusTimeout)
 	defer cancel()
 	s, err := c.node.Status(ctx)
@@ -55,7 +55,7 @@ func (c *Cluster) Describe(st *wire.Status, sync storage.SyncPolicy) {
 	c.fillReplicas(out, &s)
 	for _, n := range c.list() {
 		l, a := links[n.ID], c.announcement(n.ID)
-		out.Nodes = append(out.Nodes, wire.NodeStatus{
+		out.Nodes = append(out.Nodes, api.NodeStatus{
 			Node: uint16(n.ID), Address: a.Address, Listed: n.Address, External: a.External, Rack: a.Rack, Connected: l.up || n.ID == c.o.Self, Trouble: l.trouble,
 		})
 	}
@@ -81,14 +81,14 @@ func numbers(peers []core.PeerID) []uint16 {
 
 func incarnation(p core.PeerID) string { return fmt.Sprintf("%012x", p.Incarnation()) }
 
-func (c *Cluster) fillReplicas(out *wire.ClusterStatus, s *core.Status) {
+func (c *Cluster) fillReplicas(out *api.ClusterStatus, s *core.Status) {
 	if s.Role != core.RoleLeader {
 		return
 	}
 	out.InSync = 1
 	for i := range s.Replicas {
 		r := &s.Replicas[i]
-		to := wire.ReplicaStatus{
+		to := api.ReplicaStatus{
 			Node: uint16(r.Peer.Node()), Incarnation: incarnation(r.Peer), Address: c.address(r.Peer.Node()), Kind: "learner", InSync: r.InSync,
 			LastContactMillis: (time.Duration(r.Silent) * c.Tick()).Milliseconds(), First: r.First, Committed: r.Commit, End: r.End,
 		}

@@ -11,8 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/transport"
-	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/limit"
 )
@@ -171,7 +171,7 @@ var errLoginBusy = fault.New(fault.Overloaded, "the server has no time for this 
 // A repeat of a wrong password tells a guesser nothing new, so it ends its turn at once, and programs that retry an old password
 // do not delay the right one. A repeat still waits for its turn, or a guesser could search for that old password without delays.
 func (g *guests) checkPassword(ctx context.Context, conn net.Conn, name string, check passwordCheck) error {
-	name = name[:min(len(name), wire.MaxUserName+1)]
+	name = name[:min(len(name), api.MaxUserName+1)]
 	client := originOf(conn).String() + " " + name
 	pass, err := g.passwords.Enter(ctx, client)
 	if err != nil {

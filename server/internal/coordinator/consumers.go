@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/assignor"
 	"github.com/zue-log/zue/server/internal/broker"
@@ -29,7 +29,7 @@ func (c *Coordinator) ConsumerHeartbeat(caller *broker.Caller, group string, r *
 		return a, err
 	}
 	r.Owner, r.User, r.TopicsVersion = caller.Meter.Owner(), caller.User().Name, c.node.Catalog().TopicsVersion()
-	r.CheckTopic = func(name string) error { return caller.CheckTopic(wire.RightDescribe, name) }
+	r.CheckTopic = func(name string) error { return caller.CheckTopic(api.RightDescribe, name) }
 	leaves := r.Epoch < groups.JoinEpoch
 	// Each step asks this under the machine's lock, so no newer heartbeat can come between the check and the step.
 	outdated := func() bool { return !leaves && caller.Meter.Gone() }
@@ -55,7 +55,7 @@ func (c *Coordinator) ConsumerHeartbeat(caller *broker.Caller, group string, r *
 	if step == groups.StepNone {
 		return a, nil
 	}
-	err = c.write(caller, wire.RightRead, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
+	err = c.write(caller, api.RightRead, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
 		if outdated() {
 			return change, errGone
 		}
@@ -79,7 +79,7 @@ func (c *Coordinator) register(caller *broker.Caller, group string, r *groups.Co
 			return c.joinFault(err)
 		}
 	}
-	return c.write(caller, wire.RightRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+	return c.write(caller, api.RightRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 		if outdated() {
 			return statelog.Change{}, errGone
 		}
@@ -97,11 +97,11 @@ func (c *Coordinator) joinFault(err error) error {
 
 // checkSubscriber checks the rights that a member needs to subscribe to topics.
 func checkSubscriber(caller *broker.Caller, group string, topics []string) error {
-	if err := caller.CheckGroup(wire.RightRead, group); err != nil {
+	if err := caller.CheckGroup(api.RightRead, group); err != nil {
 		return err
 	}
 	for _, topic := range topics {
-		if err := caller.CheckTopic(wire.RightDescribe, topic); err != nil {
+		if err := caller.CheckTopic(api.RightDescribe, topic); err != nil {
 			return err
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/statelog"
@@ -111,7 +112,7 @@ func (c *Coordinator) Wait() {
 }
 
 // read looks at a group, if the caller has a right on it. It returns when the state that look has seen is committed.
-func (c *Coordinator) read(caller *broker.Caller, right wire.Right, group string, look func(*txn.Machine, time.Time) error) error {
+func (c *Coordinator) read(caller *broker.Caller, right api.Right, group string, look func(*txn.Machine, time.Time) error) error {
 	if err := caller.CheckGroup(right, group); err != nil {
 		return err
 	}
@@ -121,7 +122,7 @@ func (c *Coordinator) read(caller *broker.Caller, right wire.Right, group string
 // write changes a group, if the caller has a right on it. It returns when the change is committed. The faults of decide keep
 // their kinds and messages, except for an overload.
 func (c *Coordinator) write(
-	caller *broker.Caller, right wire.Right, group string, decide func(*txn.Machine, time.Time) (statelog.Change, error),
+	caller *broker.Caller, right api.Right, group string, decide func(*txn.Machine, time.Time) (statelog.Change, error),
 ) error {
 	if err := caller.CheckGroup(right, group); err != nil {
 		return err

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -28,7 +28,7 @@ type Pending[T any] struct {
 // begin begins a request, if the caller has the right read on the group.
 func begin[T any](c *Coordinator, caller *broker.Caller, group string, decide func(*txn.Machine, time.Time, func(T, error)) statelog.Change) *Pending[T] {
 	p := &Pending[T]{coordinator: c, done: make(chan error, 1)}
-	if err := caller.CheckGroup(wire.RightRead, group); err != nil {
+	if err := caller.CheckGroup(api.RightRead, group); err != nil {
 		p.done <- err
 		return p
 	}
@@ -63,7 +63,7 @@ func (p *Pending[T]) Wait(caller *broker.Caller) (none T, err error) {
 // Join is [groups.Machine.Join], or a [groups.MixedJoin] for a consumer group. The caller pays for the member.
 func (c *Coordinator) Join(caller *broker.Caller, group string, r groups.JoinRequest) *Pending[groups.JoinResponse] {
 	r.Owner = caller.Meter.Owner()
-	if caller.MayUseGroup(wire.RightRead, group) && c.hasConsumers(group) {
+	if caller.MayUseGroup(api.RightRead, group) && c.hasConsumers(group) {
 		a, err := c.joinConsumers(caller, group, &r)
 		p := &Pending[groups.JoinResponse]{coordinator: c, value: a, done: make(chan error, 1)}
 		p.done <- err
@@ -92,7 +92,7 @@ func (c *Coordinator) joinConsumers(caller *broker.Caller, group string, r *grou
 		return refusal, err
 	}
 	j.Heartbeat.TopicsVersion = c.node.Catalog().TopicsVersion()
-	err = c.write(caller, wire.RightRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+	err = c.write(caller, api.RightRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 		if caller.Meter.Gone() {
 			return statelog.Change{}, errGone
 		}
@@ -108,7 +108,7 @@ func (c *Coordinator) joinConsumers(caller *broker.Caller, group string, r *grou
 		return refusal, err
 	}
 	var a groups.JoinResponse
-	err = c.write(caller, wire.RightRead, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
+	err = c.write(caller, api.RightRead, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
 		change, a, err = m.ReconcileClassic(now, group, j)
 		return change, err
 	})
@@ -127,7 +127,7 @@ func (c *Coordinator) Sync(caller *broker.Caller, group string, r groups.SyncReq
 
 // Heartbeat is [groups.Machine.Heartbeat]. It needs the right read, and waits only if it has news for the member.
 func (c *Coordinator) Heartbeat(caller *broker.Caller, group string, s groups.Sender) error {
-	if err := caller.CheckGroup(wire.RightRead, group); err != nil {
+	if err := caller.CheckGroup(api.RightRead, group); err != nil {
 		return err
 	}
 	// In a mixed group, the classic members may be the only ones that are running, so they too must notice new partitions.
@@ -146,12 +146,12 @@ func (c *Coordinator) Heartbeat(caller *broker.Caller, group string, s groups.Se
 	if err == nil {
 		return nil
 	}
-	return c.read(caller, wire.RightRead, group, heartbeat)
+	return c.read(caller, api.RightRead, group, heartbeat)
 }
 
 // Leave is [groups.Machine.Leave]. refused is valid if err is nil.
 func (c *Coordinator) Leave(caller *broker.Caller, group string, members []groups.Sender) (refused []error, err error) {
-	err = c.write(caller, wire.RightRead, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
+	err = c.write(caller, api.RightRead, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
 		change, refused, err = m.Leave(now, group, members)
 		return change, err
 	})
@@ -169,7 +169,7 @@ func (c *Coordinator) Describe(caller *broker.Caller, names ...string) ([]Descri
 	all := make([]Description, len(names))
 	var allowed []*Description
 	for i, name := range names {
-		all[i].Name, all[i].Err = name, caller.CheckGroup(wire.RightDescribe, name)
+		all[i].Name, all[i].Err = name, caller.CheckGroup(api.RightDescribe, name)
 		if all[i].Err == nil {
 			allowed = append(allowed, &all[i])
 		}
@@ -210,8 +210,8 @@ func (c *Coordinator) List(caller *broker.Caller) (all []groups.Description, err
 	if err != nil {
 		return nil, fault.New(fault.NotCoordinator, "%v", err)
 	}
-	if !caller.MayUseCluster(wire.RightDescribe) {
-		all = slices.DeleteFunc(all, func(d groups.Description) bool { return !caller.MayUseGroup(wire.RightDescribe, d.Name) })
+	if !caller.MayUseCluster(api.RightDescribe) {
+		all = slices.DeleteFunc(all, func(d groups.Description) bool { return !caller.MayUseGroup(api.RightDescribe, d.Name) })
 	}
 	slices.SortFunc(all, func(a, b groups.Description) int { return cmp.Compare(a.Name, b.Name) })
 	return all, nil

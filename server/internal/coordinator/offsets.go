@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -36,7 +36,7 @@ func (o *Offset) partition() groups.Partition {
 func (o *Offset) name() string { return fmt.Sprint(o.Partition.Topic(), "/", o.Partition.Index()) }
 
 // resolve sets Err for each partition that is unknown, or on whose topic the caller lacks a right.
-func (c *Coordinator) resolve(caller *broker.Caller, right wire.Right, offsets []Offset) error {
+func (c *Coordinator) resolve(caller *broker.Caller, right api.Right, offsets []Offset) error {
 	if err := c.runner.Load(c.limits.Stopping); err != nil { // otherwise a name could still mean a deleted topic
 		return c.fault(err)
 	}
@@ -106,10 +106,10 @@ func (c *Coordinator) logOffsets(caller *broker.Caller, event, group string, off
 // commit completes r with the valid offsets, and makes the change that decide returns for it.
 func (c *Coordinator) commit(caller *broker.Caller, group string, r *groups.CommitRequest, offsets []Offset,
 	decide func(*txn.Machine, time.Time) (statelog.Change, error)) error {
-	if err := caller.CheckGroup(wire.RightRead, group); err != nil {
+	if err := caller.CheckGroup(api.RightRead, group); err != nil {
 		return err
 	}
-	if err := c.resolve(caller, wire.RightRead, offsets); err != nil {
+	if err := c.resolve(caller, api.RightRead, offsets); err != nil {
 		return err
 	}
 	r.Owner, r.Offsets, r.TopicIDs = caller.Meter.Owner(), make(map[groups.Partition]groups.Offset, len(offsets)), map[string][16]byte{}
@@ -127,7 +127,7 @@ func (c *Coordinator) commit(caller *broker.Caller, group string, r *groups.Comm
 	}
 	refused := c.payForCommit(caller, group, r)
 	if refused == nil {
-		refused = c.write(caller, wire.RightRead, group, decide)
+		refused = c.write(caller, api.RightRead, group, decide)
 	}
 	for i := range offsets {
 		offsets[i].Err = cmp.Or(offsets[i].Err, refused, offsets[i].Check())
@@ -146,10 +146,10 @@ func (c *Coordinator) payForCommit(caller *broker.Caller, group string, r *group
 // Fetch sets the offsets that a group has in these partitions, and leaves the others unchanged. It needs the right describe on
 // the group, and on each topic. Unless sender is nil, [groups.Machine.CheckFetch] must accept it.
 func (c *Coordinator) Fetch(caller *broker.Caller, group string, sender *groups.Sender, offsets []Offset) error {
-	if err := c.resolve(caller, wire.RightDescribe, offsets); err != nil {
+	if err := c.resolve(caller, api.RightDescribe, offsets); err != nil {
 		return err
 	}
-	return c.read(caller, wire.RightDescribe, group, func(m *txn.Machine, _ time.Time) error {
+	return c.read(caller, api.RightDescribe, group, func(m *txn.Machine, _ time.Time) error {
 		for i := range offsets {
 			if offsets[i].Err != nil {
 				continue
@@ -176,7 +176,7 @@ func (c *Coordinator) FetchAll(caller *broker.Caller, group string, sender *grou
 	}
 	var all map[groups.Partition]groups.Offset
 	unstable := map[groups.Partition]bool{}
-	refused = c.read(caller, wire.RightDescribe, group, func(m *txn.Machine, _ time.Time) error {
+	refused = c.read(caller, api.RightDescribe, group, func(m *txn.Machine, _ time.Time) error {
 		all = m.Offsets(group)
 		for p := range all {
 			if m.Unstable(group, p) {
@@ -190,7 +190,7 @@ func (c *Coordinator) FetchAll(caller *broker.Caller, group string, sender *grou
 	}
 	for _, p := range slices.SortedFunc(maps.Keys(all), comparePartitions) {
 		ref := broker.Named(p.Topic, p.Index)
-		if number, err := caller.Resolve(wire.RightDescribe, &ref); err == nil && number == p.Number {
+		if number, err := caller.Resolve(api.RightDescribe, &ref); err == nil && number == p.Number {
 			offsets = append(offsets, Offset{Partition: ref, Offset: all[p], Unstable: unstable[p]})
 		}
 	}
@@ -211,7 +211,7 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 	defer leave()
 	var partitions []groups.Partition
 	shares := false
-	err = c.read(caller, wire.RightDelete, group, func(m *txn.Machine, _ time.Time) error {
+	err = c.read(caller, api.RightDelete, group, func(m *txn.Machine, _ time.Time) error {
 		if m.Summary(group).State == groups.Dead {
 			return fault.UnknownGroup
 		}
@@ -225,14 +225,14 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 		return err
 	}
 	forbidden := func(p groups.Partition) bool {
-		_, err := caller.Resolve(wire.RightRead, new(broker.Numbered(p.Number)))
+		_, err := caller.Resolve(api.RightRead, new(broker.Numbered(p.Number)))
 		return err != nil && !errors.Is(err, fault.UnknownTopic)
 	}
-	if !caller.HasGroupACL(wire.RightDelete, group) && slices.ContainsFunc(partitions, forbidden) {
+	if !caller.HasGroupACL(api.RightDelete, group) && slices.ContainsFunc(partitions, forbidden) {
 		return fault.New(fault.GroupForbidden, "the group has offsets in a topic that the user may not read")
 	}
 	for more := true; more; {
-		err := c.write(caller, wire.RightDelete, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
+		err := c.write(caller, api.RightDelete, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
 			if shares {
 				change, more, err = m.Shares.Delete(group)
 				return change, err
@@ -258,7 +258,7 @@ func (c *Coordinator) DeleteOffsets(caller *broker.Caller, group string, offsets
 	if group == "" {
 		return fault.InvalidGroup
 	}
-	if err := c.resolve(caller, wire.RightRead, offsets); err != nil {
+	if err := c.resolve(caller, api.RightRead, offsets); err != nil {
 		return err
 	}
 	leave, err := caller.Meter.EnterScan()
@@ -276,7 +276,7 @@ func (c *Coordinator) DeleteOffsets(caller *broker.Caller, group string, offsets
 	partitions = slices.Compact(partitions)
 	for {
 		var subscribed map[string]bool
-		err := c.write(caller, wire.RightDelete, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
+		err := c.write(caller, api.RightDelete, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
 			if m.Summary(group).State == groups.Dead || m.Shares.Has(group) {
 				return change, fault.UnknownGroup
 			}

@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/zue-log/zue/net/api"
-	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/groups"
@@ -310,7 +309,7 @@ func (c *Coordinator) Reset(caller *broker.Caller, r Reset) ([]ResetOffset, erro
 }
 
 func (c *Coordinator) resetGroup(caller *broker.Caller, r Reset) ([]ResetOffset, error) {
-	if err := caller.CheckGroup(wire.RightRead, r.Group); err != nil {
+	if err := caller.CheckGroup(api.RightRead, r.Group); err != nil {
 		return nil, err
 	}
 	leave, err := caller.Meter.EnterChange()
@@ -356,7 +355,7 @@ func (r *Reset) plan(caller *broker.Caller, g progress) (changes []ResetOffset, 
 	changes = []ResetOffset{}
 	for _, name := range topics {
 		t, err := caller.Topic(name)
-		if err = cmp.Or(caller.CheckTopic(wire.RightRead, name), err); err != nil {
+		if err = cmp.Or(caller.CheckTopic(api.RightRead, name), err); err != nil {
 			return nil, nil, err
 		}
 		if len(commit)+len(t.Partitions) > maxShownOffsets {

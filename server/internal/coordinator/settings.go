@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/net/api"
-	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -35,7 +34,7 @@ func (c *Coordinator) Settings(caller *broker.Caller, group string) ([]groups.Se
 }
 
 func (c *Coordinator) settings(caller *broker.Caller, group string) (all []groups.Setting, err error) {
-	err = c.read(caller, wire.RightDescribeConfigs, group, func(m *txn.Machine, _ time.Time) error {
+	err = c.read(caller, api.RightDescribeConfigs, group, func(m *txn.Machine, _ time.Time) error {
 		all = m.Settings(group)
 		return nil
 	})
@@ -58,9 +57,9 @@ func (c *Coordinator) Configure(caller *broker.Caller, change SettingsChange) er
 
 func (c *Coordinator) configure(caller *broker.Caller, s SettingsChange) (struct{}, error) {
 	by := groups.Author{Owner: caller.Meter.Owner(), User: caller.User().Name, MayWrite: func(topic string) error {
-		return caller.CheckTopic(wire.RightWrite, topic)
+		return caller.CheckTopic(api.RightWrite, topic)
 	}}
-	err := c.write(caller, wire.RightAlterConfigs, s.Group, func(m *txn.Machine, _ time.Time) (statelog.Change, error) {
+	err := c.write(caller, api.RightAlterConfigs, s.Group, func(m *txn.Machine, _ time.Time) (statelog.Change, error) {
 		change, err := m.Configure(s.Group, by, s.Settings, s.Replace)
 		if s.DryRun {
 			change = statelog.Change{}
@@ -84,7 +83,7 @@ func (c *Coordinator) Configured(caller *broker.Caller) ([]string, error) {
 }
 
 func (c *Coordinator) configured(caller *broker.Caller, _ struct{}) (names []string, err error) {
-	if err := caller.CheckCluster(wire.RightDescribeConfigs); err != nil {
+	if err := caller.CheckCluster(api.RightDescribeConfigs); err != nil {
 		return nil, err
 	}
 	err = c.runner.Read(c.limits.Stopping, func(m *txn.Machine, _ time.Time) error {

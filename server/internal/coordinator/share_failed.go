@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/net/api"
-	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -117,7 +116,7 @@ type failedQueue struct {
 
 // failedQueues returns the selected queues that have failed jobs, and a result with the counts of the other failed jobs.
 // The caller needs a permission on the group and on the topics of these queues.
-func (c *Coordinator) failedQueues(caller *broker.Caller, right wire.Right, query JobQuery) (found []failedQueue, result FailedJobs, err error) {
+func (c *Coordinator) failedQueues(caller *broker.Caller, right api.Right, query JobQuery) (found []failedQueue, result FailedJobs, err error) {
 	if err := caller.CheckGroup(right, query.Group); err != nil {
 		return nil, result, err
 	}
@@ -137,7 +136,7 @@ func (c *Coordinator) failedQueues(caller *broker.Caller, right wire.Right, quer
 		return nil, result, err
 	}
 	queues, hidden := c.namedQueues(caller, query.Group)
-	if hidden > 0 && query.Topic == "" && right != wire.RightDescribe {
+	if hidden > 0 && query.Topic == "" && right != api.RightDescribe {
 		return nil, result, fault.New(fault.TopicForbidden, "the group also reads topics that the user may not read: name a topic")
 	}
 	if query.Topic != "" {
@@ -166,7 +165,7 @@ func (c *Coordinator) failedQueues(caller *broker.Caller, right wire.Right, quer
 }
 
 func (c *Coordinator) listFailedJobs(caller *broker.Caller, query JobQuery) (FailedJobs, error) {
-	queues, result, err := c.failedQueues(caller, wire.RightDescribe, query)
+	queues, result, err := c.failedQueues(caller, api.RightDescribe, query)
 	if err != nil {
 		return FailedJobs{}, err
 	}
@@ -177,7 +176,7 @@ func (c *Coordinator) listFailedJobs(caller *broker.Caller, query JobQuery) (Fai
 }
 
 func (c *Coordinator) redrive(caller *broker.Caller, query JobQuery) (FailedJobs, error) {
-	queues, result, err := c.failedQueues(caller, wire.RightRead, query)
+	queues, result, err := c.failedQueues(caller, api.RightRead, query)
 	if err != nil {
 		return FailedJobs{}, err
 	}
@@ -200,7 +199,7 @@ func (c *Coordinator) redrive(caller *broker.Caller, query JobQuery) (FailedJobs
 }
 
 func (c *Coordinator) forgetJobs(caller *broker.Caller, query JobQuery) (FailedJobs, error) {
-	queues, _, err := c.failedQueues(caller, wire.RightRead, query)
+	queues, _, err := c.failedQueues(caller, api.RightRead, query)
 	if err != nil {
 		return FailedJobs{}, err
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/statelog"
@@ -94,7 +95,7 @@ func (f *shareFetch) run() error {
 		f.prepareAcks()
 	}
 	for {
-		if err := cmp.Or(f.caller.CheckGroup(wire.RightRead, f.Group), f.resolve()); err != nil {
+		if err := cmp.Or(f.caller.CheckGroup(api.RightRead, f.Group), f.resolve()); err != nil {
 			return err
 		}
 		a, err := f.step()
@@ -132,7 +133,7 @@ func (f *shareFetch) run() error {
 
 // enterShare checks that the caller may read a group, and loads the machine. Before that, a name could still mean a deleted topic.
 func (c *Coordinator) enterShare(caller *broker.Caller, group string) error {
-	if err := caller.CheckGroup(wire.RightRead, group); err != nil {
+	if err := caller.CheckGroup(api.RightRead, group); err != nil {
 		return err
 	}
 	return c.broker.Fault(c.runner.Load(c.limits.Stopping))
@@ -145,7 +146,7 @@ var errManyAcks = fault.New(fault.InvalidRequest, "a request can acknowledge rec
 func (f *shareFetch) prepareAcks() {
 	for i := range f.Acks {
 		a := &f.Acks[i]
-		number, err := f.caller.Resolve(wire.RightRead, &a.Partition)
+		number, err := f.caller.Resolve(api.RightRead, &a.Partition)
 		if i >= share.MaxQueues {
 			err = errManyAcks
 		}
@@ -166,7 +167,7 @@ func (f *shareFetch) resolve() error {
 		if p.Err != nil {
 			continue
 		}
-		number, err := f.caller.Resolve(wire.RightRead, &p.Ref)
+		number, err := f.caller.Resolve(api.RightRead, &p.Ref)
 		if concernsNode(err) {
 			return err
 		}

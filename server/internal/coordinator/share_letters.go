@@ -10,7 +10,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
@@ -123,7 +123,7 @@ func (c *Coordinator) composeLetters(group string, dead []share.DeadLetter, room
 	defer writer.Meter.Close()
 	o := composer{writer: &writer, group: group, copies: settings.Copy, originals: recordFinder{caller: &writer}, room: room, drafts: map[uint32]*draft{}}
 	o.topic, refused = writer.Topic(settings.Topic)
-	if refused = cmp.Or(writer.CheckTopic(wire.RightWrite, settings.Topic), refused, c.node.RefusalOfRecords()); refused != nil {
+	if refused = cmp.Or(writer.CheckTopic(api.RightWrite, settings.Topic), refused, c.node.RefusalOfRecords()); refused != nil {
 		return nil, fmt.Errorf("write to %s: %w", settings.Topic, refused)
 	}
 	began := time.Now()
@@ -168,7 +168,7 @@ type draft struct {
 // add adds the letter for a dead offset. Its partition has the index of the record's, modulo the number of partitions.
 func (o *composer) add(l share.DeadLetter) error {
 	source := broker.Numbered(l.Partition)
-	if _, err := o.writer.Resolve(wire.RightRead, &source); err != nil {
+	if _, err := o.writer.Resolve(api.RightRead, &source); err != nil {
 		return fmt.Errorf("read the dead record: %w", err)
 	}
 	topic, index, _ := o.writer.PartitionName(l.Partition)

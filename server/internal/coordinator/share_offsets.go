@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -50,12 +50,12 @@ type Queue struct {
 // Queues sets the progress of a group in these partitions. It needs the right describe on the group, and on each topic.
 func (c *Coordinator) Queues(caller *broker.Caller, group string, queues []Queue) error {
 	if err := c.runner.Load(c.limits.Stopping); err != nil {
-		return cmp.Or(caller.CheckGroup(wire.RightDescribe, group), c.fault(err))
+		return cmp.Or(caller.CheckGroup(api.RightDescribe, group), c.fault(err))
 	}
 	for i := range queues {
-		_, queues[i].Err = caller.Resolve(wire.RightDescribe, &queues[i].Partition)
+		_, queues[i].Err = caller.Resolve(api.RightDescribe, &queues[i].Partition)
 	}
-	return c.read(caller, wire.RightDescribe, group, func(m *txn.Machine, _ time.Time) error {
+	return c.read(caller, api.RightDescribe, group, func(m *txn.Machine, _ time.Time) error {
 		c.measureQueues(m, group, queues)
 		return nil
 	})
@@ -98,7 +98,7 @@ func (c *Coordinator) namedQueues(caller *broker.Caller, group string) (queues [
 	for _, number := range peek(c, func(m *txn.Machine, _ time.Time) []uint32 { return m.Shares.Partitions(group) }) {
 		topic, index, _ := caller.PartitionName(number)
 		ref := broker.Named(topic, index)
-		switch found, err := caller.Resolve(wire.RightDescribe, &ref); {
+		switch found, err := caller.Resolve(api.RightDescribe, &ref); {
 		case err == nil && found == number:
 			queues = append(queues, Queue{Partition: ref})
 		case topic != "" && errors.Is(err, fault.TopicForbidden):
@@ -112,7 +112,7 @@ func (c *Coordinator) namedQueues(caller *broker.Caller, group string) (queues [
 // MoveQueues makes a share group without members and locks continue at other offsets, and creates it if necessary. It needs the right
 // read on the group and on each topic, and sets Err for a partition that it refuses. Each entry moves up to [share.MaxMoves] queues.
 func (c *Coordinator) MoveQueues(caller *broker.Caller, group string, offsets []Offset) error {
-	if err := cmp.Or(caller.CheckGroup(wire.RightRead, group), c.resolve(caller, wire.RightRead, offsets)); err != nil {
+	if err := cmp.Or(caller.CheckGroup(api.RightRead, group), c.resolve(caller, api.RightRead, offsets)); err != nil {
 		return err
 	}
 	var positions []share.Position
@@ -129,7 +129,7 @@ func (c *Coordinator) MoveQueues(caller *broker.Caller, group string, offsets []
 	}
 	for more := true; more; more = len(positions) > 0 {
 		part := positions[:min(len(positions), share.MaxMoves(group))]
-		err := c.write(caller, wire.RightRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+		err := c.write(caller, api.RightRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 			m.Shares.Expire(group, c.logStart) // the move would hide the jobs that have expired since the last search
 			return m.Shares.Move(now, group, caller.Meter.Owner(), part)
 		})
@@ -153,7 +153,7 @@ type RemovedTopic struct {
 // RemoveQueues deletes the queues of a share group without members and locks in some topics. It needs the right delete on the group, and
 // read on each topic.
 func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics []RemovedTopic) error {
-	if err := caller.CheckGroup(wire.RightDelete, group); err != nil {
+	if err := caller.CheckGroup(api.RightDelete, group); err != nil {
 		return err
 	}
 	if group == "" {
@@ -167,7 +167,7 @@ func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics [
 	for i := range topics {
 		r := &topics[i]
 		t, err := caller.Topic(r.Name)
-		if r.Err = cmp.Or(caller.CheckTopic(wire.RightRead, r.Name), err); r.Err != nil {
+		if r.Err = cmp.Or(caller.CheckTopic(api.RightRead, r.Name), err); r.Err != nil {
 			continue
 		}
 		r.Err = fault.New(fault.UnknownTopic, "There is no offset information to delete.")
@@ -178,7 +178,7 @@ func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics [
 		}
 	}
 	for more := true; more; {
-		err := c.write(caller, wire.RightDelete, group, func(m *txn.Machine, _ time.Time) (change statelog.Change, err error) {
+		err := c.write(caller, api.RightDelete, group, func(m *txn.Machine, _ time.Time) (change statelog.Change, err error) {
 			if d := m.Summary(group); d.Kind != groups.Share {
 				return change, d.NotFound(groups.Share)
 			}

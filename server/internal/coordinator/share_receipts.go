@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/net/api"
-	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
@@ -138,7 +137,7 @@ func (c *Coordinator) endsOf(topic string) (ends []catalog.Position) {
 }
 
 func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, err error) {
-	if err := cmp.Or(caller.CheckTopic(wire.RightRead, r.Topic), c.enterShare(caller, r.Group)); err != nil {
+	if err := cmp.Or(caller.CheckTopic(api.RightRead, r.Topic), c.enterShare(caller, r.Group)); err != nil {
 		return got, err
 	}
 	t, err := caller.FindTopic(r.Topic)
@@ -287,7 +286,7 @@ func (c *Coordinator) checkAcknowledgement(caller *broker.Caller, a *Acknowledge
 		acks.Delay = a.Delay
 		if c.deleted(o.Partition) {
 			acks.Err = fault.NotLocked
-		} else if _, err := caller.Resolve(wire.RightRead, new(broker.Numbered(o.Partition))); err != nil {
+		} else if _, err := caller.Resolve(api.RightRead, new(broker.Numbered(o.Partition))); err != nil {
 			return nil, err
 		}
 		r.Acks = append(r.Acks, acks)

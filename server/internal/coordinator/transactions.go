@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
@@ -24,7 +24,7 @@ const loggedAge = time.Second
 
 // InitTransactions is [txn.Machine.Init]. The caller pays for the id.
 func (c *Coordinator) InitTransactions(caller *broker.Caller, r txn.Request, timeout time.Duration) (txn.Producer, error) {
-	switch err := caller.CheckTransactionalID(wire.RightWrite, r.ID); {
+	switch err := caller.CheckTransactionalID(api.RightWrite, r.ID); {
 	case err != nil:
 		return txn.NoProducer, err
 	case !txn.ValidID(r.ID) || (r.Producer.ID == -1) != (r.Producer.Epoch == -1):
@@ -45,7 +45,7 @@ func (c *Coordinator) InitTransactions(caller *broker.Caller, r txn.Request, tim
 
 // EndTransaction is [txn.Machine.End].
 func (c *Coordinator) EndTransaction(caller *broker.Caller, r txn.Request, outcome txn.State) (txn.Producer, error) {
-	if err := caller.CheckTransactionalID(wire.RightWrite, r.ID); err != nil {
+	if err := caller.CheckTransactionalID(api.RightWrite, r.ID); err != nil {
 		return txn.NoProducer, err
 	}
 	return c.end(caller, &r, outcome, func(m *txn.Machine, now time.Time) (statelog.Change, txn.Producer, error) {
@@ -86,7 +86,7 @@ func (c *Coordinator) end(caller *broker.Caller, r *txn.Request, outcome txn.Sta
 // AddPartitions adds all partitions to a transaction, or none. It needs the right write on their topics. If some of them are the reason
 // for a refusal, refused has an error or nil for each, and err is nil.
 func (c *Coordinator) AddPartitions(caller *broker.Caller, r txn.Request, partitions []broker.PartitionRef) (refused []error, err error) {
-	if err := caller.CheckTransactionalID(wire.RightWrite, r.ID); err != nil {
+	if err := caller.CheckTransactionalID(api.RightWrite, r.ID); err != nil {
 		return nil, err
 	}
 	if err := c.runner.Load(c.limits.Stopping); err != nil { // otherwise a name could still mean a deleted topic
@@ -94,7 +94,7 @@ func (c *Coordinator) AddPartitions(caller *broker.Caller, r txn.Request, partit
 	}
 	numbers, refused := make([]uint32, len(partitions)), make([]error, len(partitions))
 	for i := range partitions {
-		numbers[i], refused[i] = caller.ResolveOnLeader(wire.RightWrite, &partitions[i])
+		numbers[i], refused[i] = caller.ResolveOnLeader(api.RightWrite, &partitions[i])
 		if concernsNode(refused[i]) {
 			return nil, c.fault(refused[i])
 		}
@@ -109,17 +109,17 @@ func (c *Coordinator) AddPartitions(caller *broker.Caller, r txn.Request, partit
 
 // AddGroup lets a transaction have offsets. It needs the right read on the group.
 func (c *Coordinator) AddGroup(caller *broker.Caller, r txn.Request, group string) error {
-	if err := caller.CheckTransactionalID(wire.RightWrite, r.ID); err != nil {
+	if err := caller.CheckTransactionalID(api.RightWrite, r.ID); err != nil {
 		return err
 	}
-	return c.write(caller, wire.RightRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+	return c.write(caller, api.RightRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 		return m.Add(now, r, nil, true)
 	})
 }
 
 // AddOffsets is like [Coordinator.Commit], but the offsets count only when the transaction commits.
 func (c *Coordinator) AddOffsets(caller *broker.Caller, r txn.Request, group string, sender groups.Sender, offsets []Offset) error {
-	if err := caller.CheckTransactionalID(wire.RightWrite, r.ID); err != nil {
+	if err := caller.CheckTransactionalID(api.RightWrite, r.ID); err != nil {
 		return err
 	}
 	commit := &groups.CommitRequest{Sender: sender}
@@ -133,7 +133,7 @@ func (c *Coordinator) AddOffsets(caller *broker.Caller, r txn.Request, group str
 
 // Append is like [broker.Caller.Append] for independent batches, some of which belong to a transaction. It takes r.Producer from them.
 func (c *Coordinator) Append(caller *broker.Caller, r txn.Request, a *broker.Append) {
-	forbidden := caller.CheckTransactionalID(wire.RightWrite, r.ID)
+	forbidden := caller.CheckTransactionalID(api.RightWrite, r.ID)
 	var batches []*broker.Batch
 	var partitions []uint32
 	var mixed error
@@ -144,7 +144,7 @@ func (c *Coordinator) Append(caller *broker.Caller, r txn.Request, a *broker.App
 		if cmp.Or(b.Err, b.Malformed, err) != nil || !h.Transactional() || h.ProducerID < 0 {
 			continue // the broker appends no such batch to a transaction
 		}
-		if _, b.Err = caller.ResolveOnLeader(wire.RightWrite, &b.To); b.Err != nil {
+		if _, b.Err = caller.ResolveOnLeader(api.RightWrite, &b.To); b.Err != nil {
 			continue
 		}
 		sender := txn.Producer{ID: h.ProducerID, Epoch: h.ProducerEpoch}
@@ -225,7 +225,7 @@ func (c *Coordinator) DescribeTransactions(caller *broker.Caller, ids []string) 
 		if id == "" {
 			all[i].Err = fault.InvalidRequest
 		}
-		if err := cmp.Or(caller.CheckTransactionalID(wire.RightDescribe, id), failed, all[i].Err); err != nil {
+		if err := cmp.Or(caller.CheckTransactionalID(api.RightDescribe, id), failed, all[i].Err); err != nil {
 			all[i] = Transaction{txn.Description{ID: id}, err}
 		}
 	}
@@ -251,7 +251,7 @@ func (c *Coordinator) ListTransactions(caller *broker.Caller, matches func(*txn.
 		return nil, fault.New(fault.NotCoordinator, "%v", err)
 	}
 	all = slices.DeleteFunc(all, func(d txn.Description) bool {
-		return !caller.MayUseTransactionalID(wire.RightDescribe, d.ID) || !matches(&d)
+		return !caller.MayUseTransactionalID(api.RightDescribe, d.ID) || !matches(&d)
 	})
 	slices.SortFunc(all, func(a, b txn.Description) int { return cmp.Compare(a.ID, b.ID) })
 	return all, nil

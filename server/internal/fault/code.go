@@ -13,6 +13,7 @@ var codes = map[Kind]wire.Code{
 	DiskFull:           wire.CodeLogFull,
 	ChangeRefused:      wire.CodeChangeRefused,
 	InvalidRequest:     wire.CodeInvalidMessage,
+	Contradiction:      wire.CodeInvalidMessage,
 	InvalidRecord:      wire.CodeInvalidMessage,
 	Checksum:           wire.CodeInvalidMessage,
 	NoKey:              wire.CodeSerialization,

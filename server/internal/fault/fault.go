@@ -28,6 +28,7 @@ const (
 // Kinds of faults of topics and records.
 const (
 	InvalidRequest     Kind = "invalid request"
+	Contradiction      Kind = "contradicting parameters"
 	InvalidPattern     Kind = "invalid regular expression"
 	InvalidRecord      Kind = "invalid record"
 	NoKey              Kind = "record without a key in a compacted topic"

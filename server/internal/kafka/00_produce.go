@@ -22,7 +22,7 @@ import (
 //   - From version 12 on, a transactional batch needs no AddPartitionsToTxn.
 //   - Versions 0 to 2 are refused. But if the server did not offer them, librdkafka before 2.11.1 would not compress.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.Produce, min: 0, max: 13, answer: produce, pipelined: true, streaming: true,
 		layout: []field{text.since(3), fixed(6), structs(text.until(12), fixed(16).since(13), structs(fixed(4), records))},
 	})

@@ -25,7 +25,7 @@ import (
 //   - If a partition's last records are aborted or removed, a transaction marker moves the client past them: see gap.go.
 func init() {
 	topic, topicID := text.until(12), fixed(16).since(13)
-	register(api{
+	register(requestType{
 		key: kmsg.Fetch, min: 4, max: 18, answer: fetch, streaming: true,
 		layout: []field{
 			fixed(4).until(14), fixed(13), fixed(8).since(7),

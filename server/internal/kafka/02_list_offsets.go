@@ -16,7 +16,7 @@ import (
 //   - For a time, version 0 returns the exact offset, and not the starts of segments.
 //   - No record is both tiered and local, so the first local offset follows the last tiered one.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.ListOffsets, min: 0, max: 11, answer: reply(listOffsets),
 		layout: []field{
 			fixed(4), fixed(1).since(2), structs(text, structs(fixed(12), fixed(4).since(4), fixed(4).until(0))), fixed(4).since(10),

@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -21,7 +22,7 @@ import (
 //   - A librdkafka with version 13 also gets the nodes that are down, if it names topics. Its transactional producer hangs for ever
 //     when the coordinator of its group leaves the list (confluentinc/librdkafka#5511). Its calls that ask each node name no topics.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.Metadata, min: 0, max: 13, answer: reply(metadata),
 		layout: []field{structs(fixed(16).since(10), text), fixed(1).since(4), fixed(1).since(8).until(10), fixed(1).since(8)},
 	})
@@ -200,13 +201,13 @@ func (b *brokers) describe(f foundTopic) kmsg.MetadataResponseTopic {
 func autoCreate(c *broker.Caller, names []string, partitions int) map[string]error {
 	var changes []broker.Change
 	for _, name := range names {
-		if _, err := c.Topic(name); errors.Is(err, fault.UnknownTopic) && !wire.ReservedTopic(name) && len(changes) < wire.MaxTopics {
-			changes = append(changes, broker.Change{Op: wire.CreateTopic, Name: name, Partitions: uint32(partitions)})
+		if _, err := c.Topic(name); errors.Is(err, fault.UnknownTopic) && !wire.ReservedTopic(name) && len(changes) < api.MaxTopics {
+			changes = append(changes, broker.Change{Op: api.CreateTopic, Name: name, Partitions: uint32(partitions)})
 		}
 	}
 	failed := c.ChangeTopics(changes, false)
 	refused := map[string]error{}
-	if slices.Contains(names, wire.OffsetsTopic) && c.May(wire.RightDescribe, wire.OffsetsTopic) && c.CreateOffsetsTopic() != nil {
+	if slices.Contains(names, wire.OffsetsTopic) && c.May(api.RightDescribe, wire.OffsetsTopic) && c.CreateOffsetsTopic() != nil {
 		refused[wire.OffsetsTopic] = kerr.LeaderNotAvailable // monitors of lag need it before the first group does
 	}
 	for _, ch := range changes {

@@ -6,7 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -20,7 +20,7 @@ import (
 //   - Version 0 is a commit by no member. Kafka has stored these in ZooKeeper.
 //   - The timestamps of version 1 are ignored.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.OffsetCommit, min: 0, max: 10, answer: reply(offsetCommit), streaming: true,
 		layout: []field{
 			text, fixed(4).since(1), text.since(1), text.since(7), fixed(8).since(2).until(4),
@@ -69,6 +69,6 @@ const offsetsByID = 10
 // mayRead reports whether a partition exists, and the client may read it. Kafka leaves the topic of such a partition out of an
 // answer about offsets if the request names none of its partitions.
 func (s *session) mayRead(p broker.PartitionRef) bool {
-	_, err := s.caller.Resolve(wire.RightRead, &p)
+	_, err := s.caller.Resolve(api.RightRead, &p)
 	return err == nil
 }

@@ -19,7 +19,7 @@ import (
 //   - Version 0 is like version 1. Kafka has read its offsets from ZooKeeper.
 func init() {
 	topics := structs(text.until(9), fixed(16).since(10), values(fixed(4)))
-	register(api{
+	register(requestType{
 		key: kmsg.OffsetFetch, min: 0, max: 10, answer: reply(offsetFetch),
 		layout: []field{text.until(7), topics.until(7), structs(text, text.since(9), fixed(4).since(9), topics).since(8), fixed(1).since(7)},
 	})

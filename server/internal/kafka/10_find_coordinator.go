@@ -6,7 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
@@ -15,7 +15,7 @@ import (
 //   - Coordinators of the state of share groups are refused. Only Kafka's own brokers ask for them.
 //   - librdkafka compresses with lz4 only if there is version 0 of this request.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.FindCoordinator, min: 0, max: 6, answer: reply(findCoordinator),
 		layout: []field{text.until(3), fixed(1).since(1), values(text).since(4)},
 	})
@@ -52,9 +52,9 @@ func (s *session) coordinator(b *brokers, keyType int8, key string) (node, error
 	var err error
 	switch keyType {
 	case group:
-		err = s.caller.CheckGroup(wire.RightDescribe, key)
+		err = s.caller.CheckGroup(api.RightDescribe, key)
 	case transaction:
-		err = s.caller.CheckTransactionalID(wire.RightDescribe, key)
+		err = s.caller.CheckTransactionalID(api.RightDescribe, key)
 	default:
 		err = fmt.Errorf("%w: key type %d: Zue has only coordinators of consumer groups and transactions", kerr.InvalidRequest, keyType)
 	}

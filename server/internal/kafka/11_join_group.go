@@ -19,7 +19,7 @@ import (
 //   - A static member that restarts with other topics causes a rebalance. In Kafka, it keeps its old partitions.
 //   - A consumer group responds at once (server/MIXED.md). Unlike in Kafka, the member then needs describe on its topics.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.JoinGroup, min: 0, max: 9, answer: reply(joinGroup),
 		layout: []field{text, fixed(4), fixed(4).since(1), text, text.since(5), text, structs(text, blob), text.since(8)},
 	})

@@ -8,7 +8,7 @@ import (
 
 // Heartbeat keeps a member in its group, or tells it to join again. Right: read on the group.
 func init() {
-	register(api{key: kmsg.Heartbeat, min: 0, max: 4, answer: reply(heartbeat), layout: []field{text, fixed(4), text, text.since(3)}})
+	register(requestType{key: kmsg.Heartbeat, min: 0, max: 4, answer: reply(heartbeat), layout: []field{text, fixed(4), text, text.since(3)}})
 }
 
 func heartbeat(s *session, r *kmsg.HeartbeatRequest, a *kmsg.HeartbeatResponse) error {

@@ -8,7 +8,7 @@ import (
 
 // LeaveGroup removes members from a group. Right: read on the group.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.LeaveGroup, min: 0, max: 5, answer: reply(leaveGroup),
 		layout: []field{text, text.until(2), structs(text, text, text.since(5)).since(3)},
 	})

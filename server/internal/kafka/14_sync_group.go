@@ -14,7 +14,7 @@ import (
 //   - The group's leader sends the assignments of all members. The other members wait for it.
 //   - A member that does not send this request within the rebalance timeout is removed.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.SyncGroup, min: 0, max: 5, answer: reply(syncGroup),
 		layout: []field{text, fixed(4), text, text.since(3), text.since(5), text.since(5), structs(text, blob)},
 	})

@@ -11,7 +11,7 @@ import (
 //   - A group that does not exist, or has another protocol, is Dead. From version 6 on, that is an error.
 //   - Only a stable group shows its protocol, and the metadata of its members.
 func init() {
-	register(api{key: kmsg.DescribeGroups, min: 0, max: 6, answer: reply(describeGroups), layout: []field{values(text), fixed(1).since(3)}})
+	register(requestType{key: kmsg.DescribeGroups, min: 0, max: 6, answer: reply(describeGroups), layout: []field{values(text), fixed(1).since(3)}})
 }
 
 func describeGroups(s *session, r *kmsg.DescribeGroupsRequest, a *kmsg.DescribeGroupsResponse) error {

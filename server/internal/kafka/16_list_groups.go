@@ -16,7 +16,7 @@ import (
 //
 //   - Clients ask all nodes, so a follower answers with an empty list.
 func init() {
-	register(api{key: kmsg.ListGroups, min: 0, max: 5, answer: reply(listGroups), layout: []field{values(text).since(4), values(text).since(5)}})
+	register(requestType{key: kmsg.ListGroups, min: 0, max: 5, answer: reply(listGroups), layout: []field{values(text).since(4), values(text).since(5)}})
 }
 
 func listGroups(s *session, r *kmsg.ListGroupsRequest, a *kmsg.ListGroupsResponse) error {

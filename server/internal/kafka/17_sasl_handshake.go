@@ -15,7 +15,7 @@ import (
 //   - A connection logs in once. The login replaces that by a certificate.
 //   - After version 0, the messages of the login have only a length, and no header.
 func init() {
-	register(api{key: kmsg.SASLHandshake, min: 0, max: 1, answer: reply(saslHandshake), beforeLogin: true, layout: []field{text}})
+	register(requestType{key: kmsg.SASLHandshake, min: 0, max: 1, answer: reply(saslHandshake), beforeLogin: true, layout: []field{text}})
 }
 
 // saslPlain is the mechanism that sends the password.

@@ -15,7 +15,7 @@ import (
 //   - An unknown version gets version 0 of the answer, with an error. The client then tries one of the versions in it.
 //   - A client that expects another cluster or node at this address is told to look for the cluster again.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.ApiVersions, min: 0, max: 5, answer: reply(apiVersions), beforeLogin: true,
 		layout: []field{text.since(3), text.since(3), text.since(5), fixed(4).since(5)},
 	})
@@ -51,7 +51,7 @@ func Versions() (all []kmsg.ApiVersionsResponseApiKey) {
 	return all
 }
 
-func (a *api) versions() kmsg.ApiVersionsResponseApiKey {
+func (a *requestType) versions() kmsg.ApiVersionsResponseApiKey {
 	return kmsg.ApiVersionsResponseApiKey{ApiKey: int16(a.key), MinVersion: a.min, MaxVersion: a.max}
 }
 

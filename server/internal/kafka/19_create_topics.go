@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/internal/units"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
 )
@@ -21,7 +21,7 @@ import (
 //   - All topics of a request share one entry. validate_only makes the same checks.
 //   - Each voter has a copy of each partition, so any replication factor up to their number is accepted, and any assignment to them.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.CreateTopics, min: 0, max: 7, answer: reply(createTopics),
 		layout: []field{structs(text, fixed(6), structs(fixed(4), values(fixed(4))), structs(text, text)), fixed(4), fixed(1).since(1)},
 	})
@@ -34,7 +34,7 @@ func createTopics(s *session, r *kmsg.CreateTopicsRequest, a *kmsg.CreateTopicsR
 	topics, repeated := withoutRepeats(r.Topics, func(t *kmsg.CreateTopicsRequestTopic) string { return t.Topic })
 	b, changes := s.brokers(), make([]broker.Change, len(topics))
 	if r.Version >= 5 {
-		if err := s.Meter.Take(min(len(topics), wire.MaxTopics) * createdMemory); err != nil {
+		if err := s.Meter.Take(min(len(topics), api.MaxTopics) * createdMemory); err != nil {
 			return err
 		}
 	}
@@ -53,7 +53,7 @@ func createTopics(s *session, r *kmsg.CreateTopicsRequest, a *kmsg.CreateTopicsR
 		out.ErrorCode, out.ErrorMessage = changeError(c.Err)
 		switch {
 		case c.Err != nil || r.Version < 5:
-		case !s.caller.May(wire.RightDescribeConfigs, c.Name):
+		case !s.caller.May(api.RightDescribeConfigs, c.Name):
 			out.TopicID, out.ConfigErrorCode = s.createdID(c.Name, r.ValidateOnly), kerr.TopicAuthorizationFailed.Code
 		default:
 			out.TopicID, out.Configs = s.createdID(c.Name, r.ValidateOnly), createdConfigs(defaults, c.Settings)
@@ -67,7 +67,7 @@ func createTopics(s *session, r *kmsg.CreateTopicsRequest, a *kmsg.CreateTopicsR
 // creation returns the change that creates a topic.
 func (b *brokers) creation(in *kmsg.CreateTopicsRequestTopic, defaultPartitions int) broker.Change {
 	partitions, factor := int(in.NumPartitions), int(in.ReplicationFactor)
-	c := broker.Change{Op: wire.CreateTopic, Name: in.Topic}
+	c := broker.Change{Op: api.CreateTopic, Name: in.Topic}
 	switch {
 	case len(in.ReplicaAssignment) > 0:
 		partitions, c.Objection = len(in.ReplicaAssignment), b.checkNewAssignment(in)

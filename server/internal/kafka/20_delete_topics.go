@@ -3,7 +3,7 @@ package kafka
 import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
 )
@@ -13,7 +13,7 @@ import (
 //   - All topics of a request share one entry.
 //   - The topic "default" and the reserved topics cannot be deleted.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.DeleteTopics, min: 0, max: 6, answer: reply(deleteTopics),
 		layout: []field{values(text).until(5), structs(text, fixed(16)).since(6), fixed(4)},
 	})
@@ -56,7 +56,7 @@ var errNameOrID = fault.New(fault.InvalidRequest, "a topic to delete must have e
 func (s *session) deletions(all []deletedTopic) (changes []broker.Change, answers []kmsg.DeleteTopicsResponseTopic) {
 	topics, repeated := withoutRepeats(all, func(t *deletedTopic) deletedTopic { return *t })
 	for _, in := range topics {
-		c, out := broker.Change{Op: wire.DeleteTopic, Name: in.name, ID: in.id}, kmsg.DeleteTopicsResponseTopic{TopicID: in.id}
+		c, out := broker.Change{Op: api.DeleteTopic, Name: in.name, ID: in.id}, kmsg.DeleteTopicsResponseTopic{TopicID: in.id}
 		if in.named {
 			out.Topic = &in.name
 		}

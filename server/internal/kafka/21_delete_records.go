@@ -13,7 +13,7 @@ import (
 //   - A topic that is only compacted refuses it, as in Kafka.
 //   - Only the leader answers.
 func init() {
-	register(api{key: kmsg.DeleteRecords, min: 0, max: 2, answer: reply(deleteRecords), layout: []field{structs(text, structs(fixed(12))), fixed(4)}})
+	register(requestType{key: kmsg.DeleteRecords, min: 0, max: 2, answer: reply(deleteRecords), layout: []field{structs(text, structs(fixed(12))), fixed(4)}})
 }
 
 // trimMemory is about the number of bytes that a broker.Trim needs, with its error.

@@ -15,7 +15,7 @@ import (
 //   - Without a transactional id, each request gets a new id, as with Kafka. Any node answers.
 //   - With one, the request aborts the id's open transaction at once. Unlike in Kafka, the request of a fenced producer does not.
 func init() {
-	register(api{key: kmsg.InitProducerID, min: 0, max: 5, answer: reply(initProducerID), layout: []field{text, fixed(4), fixed(10).since(3)}})
+	register(requestType{key: kmsg.InitProducerID, min: 0, max: 5, answer: reply(initProducerID), layout: []field{text, fixed(4), fixed(10).since(3)}})
 }
 
 func initProducerID(s *session, r *kmsg.InitProducerIDRequest, a *kmsg.InitProducerIDResponse) error {

@@ -14,7 +14,7 @@ import (
 //   - Any node answers, after a barrier.
 //   - Each epoch up to the current one exists in each partition, perhaps without records.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.OffsetForLeaderEpoch, min: 0, max: 4, answer: reply(offsetForLeaderEpoch),
 		layout: []field{fixed(4).since(3), structs(text, structs(fixed(8), fixed(4).since(2)))},
 	})

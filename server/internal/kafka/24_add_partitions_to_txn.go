@@ -13,7 +13,7 @@ import (
 //
 //   - Later versions are only for Kafka's brokers.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.AddPartitionsToTxn, min: 0, max: 3, answer: reply(addPartitionsToTxn), streaming: true,
 		layout: []field{text, fixed(10), structs(text, values(fixed(4)))},
 	})

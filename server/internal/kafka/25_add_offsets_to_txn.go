@@ -4,7 +4,7 @@ import "github.com/twmb/franz-go/pkg/kmsg"
 
 // AddOffsetsToTxn lets a transaction have offsets. Right: write on the transactional id, and read on the group.
 func init() {
-	register(api{key: kmsg.AddOffsetsToTxn, min: 0, max: 4, answer: reply(addOffsetsToTxn), streaming: true, layout: []field{text, fixed(10), text}})
+	register(requestType{key: kmsg.AddOffsetsToTxn, min: 0, max: 4, answer: reply(addOffsetsToTxn), streaming: true, layout: []field{text, fixed(10), text}})
 }
 
 func addOffsetsToTxn(s *session, r *kmsg.AddOffsetsToTxnRequest, a *kmsg.AddOffsetsToTxnResponse) error {

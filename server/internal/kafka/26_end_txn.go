@@ -11,7 +11,7 @@ import (
 //   - Readers on the leader see the outcome before the answer, and the next transaction can begin at once.
 //   - From version 5 on, it raises the producer's epoch.
 func init() {
-	register(api{key: kmsg.EndTxn, min: 0, max: 5, answer: reply(endTxn), streaming: true, layout: []field{text, fixed(11)}})
+	register(requestType{key: kmsg.EndTxn, min: 0, max: 5, answer: reply(endTxn), streaming: true, layout: []field{text, fixed(11)}})
 }
 
 func endTxn(s *session, r *kmsg.EndTxnRequest, a *kmsg.EndTxnResponse) error {

@@ -17,7 +17,7 @@ import (
 //   - Version 6 has the ids of topics, and error codes of their own for an unknown group and a stale member epoch.
 //   - The offsets commit with the transaction, even if the group is deleted in the meantime.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.TxnOffsetCommit, min: 0, max: 6, answer: reply(txnOffsetCommit), streaming: true,
 		layout: []field{
 			text, text, fixed(10), fixed(4).since(3), text.since(3), text.since(3),

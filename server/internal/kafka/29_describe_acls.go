@@ -5,12 +5,12 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 )
 
 // DescribeACLs returns the grants that match a filter: see acl.go. Right: describe on the cluster.
 func init() {
-	register(api{key: kmsg.DescribeACLs, min: 0, max: 3, answer: reply(describeACLs), layout: aclLayout})
+	register(requestType{key: kmsg.DescribeACLs, min: 0, max: 3, answer: reply(describeACLs), layout: aclLayout})
 }
 
 func describeACLs(s *session, r *kmsg.DescribeACLsRequest, a *kmsg.DescribeACLsResponse) error {
@@ -21,7 +21,7 @@ func describeACLs(s *session, r *kmsg.DescribeACLsRequest, a *kmsg.DescribeACLsR
 		ResourceType: r.ResourceType, ResourceName: r.ResourceName, ResourcePatternType: r.ResourcePatternType,
 		Principal: r.Principal, Host: r.Host, Operation: r.Operation, PermissionType: r.PermissionType,
 	}
-	all, err := s.allACLs(wire.RightDescribe)
+	all, err := s.allACLs(api.RightDescribe)
 	a.ErrorCode, a.ErrorMessage = codeAndTextOrEmpty(err)
 	found := slices.DeleteFunc(all, func(a acl) bool { return !a.matches(&filter) })
 	for i, f := range found {

@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/auth"
 )
 
@@ -17,13 +17,13 @@ import (
 //
 //   - If Zue cannot express an ACL that Kafka accepts, it creates none of the request: the others may rely on one that denies.
 func init() {
-	register(api{key: kmsg.CreateACLs, min: 0, max: 3, answer: reply(createACLs), layout: []field{structs(aclLayout...)}})
+	register(requestType{key: kmsg.CreateACLs, min: 0, max: 3, answer: reply(createACLs), layout: []field{structs(aclLayout...)}})
 }
 
 func createACLs(s *session, r *kmsg.CreateACLsRequest, a *kmsg.CreateACLsResponse) error {
-	denied := s.checkACLs(wire.RightAlter)
+	denied := s.checkACLs(api.RightAlter)
 	errs := make([]error, len(r.Creations))
-	var changes []wire.UserChangeRequest
+	var changes []auth.UserChange
 	var failed error
 	for i := range r.Creations {
 		c := &r.Creations[i]
@@ -67,8 +67,8 @@ func checkCreation(c *kmsg.CreateACLsRequestCreation) error {
 }
 
 // grantFor returns the change that creates an ACL. The grant must mean exactly what the client has asked for.
-func grantFor(c *kmsg.CreateACLsRequestCreation) (m wire.UserChangeRequest, err error) {
-	g := wire.Grant{Right: wire.Right(max(slices.Index(aclOperations, c.Operation), 0)), Pattern: resourcePrefixes[c.ResourceType] + c.ResourceName}
+func grantFor(c *kmsg.CreateACLsRequestCreation) (m auth.UserChange, err error) {
+	g := api.Grant{Right: api.Right(max(slices.Index(aclOperations, c.Operation), 0)), Pattern: resourcePrefixes[c.ResourceType] + c.ResourceName}
 	if c.ResourcePatternType == kmsg.ACLResourcePatternTypePrefixed {
 		g.Pattern += "*"
 	}
@@ -86,7 +86,7 @@ func grantFor(c *kmsg.CreateACLsRequestCreation) (m wire.UserChangeRequest, err 
 	case a.ResourceType != c.ResourceType || a.ResourcePatternType != c.ResourcePatternType:
 		refused = fmt.Sprintf("on %s %q", c.ResourceType, c.ResourceName)
 	default:
-		return a.change(wire.UserGrant), auth.Validate(a.change(wire.UserGrant))
+		return a.change(auth.UserGrant), auth.Validate(a.change(auth.UserGrant))
 	}
 	return m, fmt.Errorf("%w: Zue has no ACLs %s: allow User:<name> from the host * on topics, groups, transactional ids or the cluster",
 		kerr.InvalidRequest, refused)

@@ -6,18 +6,19 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/server/internal/auth"
 )
 
 // DeleteACLs revokes the grants that match filters, all in one step: see acl.go. Right: alter on the cluster.
 func init() {
-	register(api{key: kmsg.DeleteACLs, min: 0, max: 3, answer: reply(deleteACLs), layout: []field{structs(aclLayout...)}})
+	register(requestType{key: kmsg.DeleteACLs, min: 0, max: 3, answer: reply(deleteACLs), layout: []field{structs(aclLayout...)}})
 }
 
 func deleteACLs(s *session, r *kmsg.DeleteACLsRequest, a *kmsg.DeleteACLsResponse) error {
-	all, err := s.allACLs(wire.RightAlter)
+	all, err := s.allACLs(api.RightAlter)
 	a.Results = make([]kmsg.DeleteACLsResponseResult, len(r.Filters))
-	var changes []wire.UserChangeRequest
+	var changes []auth.UserChange
 	for i := range r.Filters {
 		f, out := &r.Filters[i], &a.Results[i]
 		if hasUnknown(f.ResourceType, f.ResourcePatternType, f.Operation, f.PermissionType) {
@@ -35,7 +36,7 @@ func deleteACLs(s *session, r *kmsg.DeleteACLsRequest, a *kmsg.DeleteACLsRespons
 					return err
 				}
 				out.MatchingACLs = append(out.MatchingACLs, found.DeleteACLsResponseResultMatchingACL)
-				changes = append(changes, found.change(wire.UserRevoke))
+				changes = append(changes, found.change(auth.UserRevoke))
 			}
 		}
 	}

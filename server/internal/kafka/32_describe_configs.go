@@ -5,7 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/fault"
 )
 
@@ -14,7 +14,7 @@ import (
 //   - A node describes only the settings that mean something in Zue. They are read-only.
 //   - Loggers and subscriptions to the metrics of clients have no settings.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.DescribeConfigs, min: 0, max: 4, answer: reply(describeConfigs),
 		layout: []field{structs(fixed(1), text, values(text)), fixed(1).since(1), fixed(1).since(3)},
 	})
@@ -77,7 +77,7 @@ func (s *session) resourceConfigs(r configResource, b *brokers, node []config) (
 		}
 		return configs, err
 	}
-	switch err := s.checkResource(r, wire.RightDescribeConfigs, b); {
+	switch err := s.checkResource(r, api.RightDescribeConfigs, b); {
 	case err != nil:
 		return nil, err
 	case r.kind == kmsg.ConfigResourceTypeGroupConfig:
@@ -108,7 +108,7 @@ type configResource struct {
 }
 
 // checkResource checks the name of a resource other than a topic, and that the caller has a right on it.
-func (s *session) checkResource(r configResource, right wire.Right, b *brokers) error {
+func (s *session) checkResource(r configResource, right api.Right, b *brokers) error {
 	err := s.caller.CheckCluster(right)
 	switch r.kind {
 	case kmsg.ConfigResourceTypeBroker, kmsg.ConfigResourceTypeBrokerLogger:

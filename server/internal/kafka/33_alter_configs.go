@@ -6,7 +6,7 @@ import (
 
 // AlterConfigs replaces all settings of topics and groups. Right: alter-configs on each resource. See alterConfigs for the rules.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.AlterConfigs, min: 0, max: 2, answer: reply(replaceConfigs),
 		layout: []field{structs(fixed(1), text, structs(text, text)), fixed(1)},
 	})

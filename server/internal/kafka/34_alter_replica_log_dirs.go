@@ -7,7 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
 )
 
@@ -15,13 +15,13 @@ import (
 //
 //   - A node has one directory, so a move there is complete at once. kafka-reassign-partitions asks for it in a rollback.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.AlterReplicaLogDirs, min: 0, max: 2, answer: reply(alterLogDirs), layout: []field{structs(text, structs(text, values(fixed(4))))},
 	})
 }
 
 func alterLogDirs(s *session, r *kmsg.AlterReplicaLogDirsRequest, a *kmsg.AlterReplicaLogDirsResponse) error {
-	inventory, refused := s.inventory(wire.RightAlter)
+	inventory, refused := s.inventory(api.RightAlter)
 	var own string
 	if refused == nil {
 		own, _, refused = inventory.Disk()

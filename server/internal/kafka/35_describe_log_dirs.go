@@ -6,7 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/limit"
@@ -17,7 +17,7 @@ import (
 //   - A node has one directory, with all partitions.
 //   - A size counts the batches that consumers can read, because partitions share their files.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.DescribeLogDirs, min: 0, max: 5, answer: reply(describeLogDirs), layout: []field{structs(text, values(fixed(4)))},
 	})
 }
@@ -26,7 +26,7 @@ func init() {
 const sizeMemory = 120
 
 func describeLogDirs(s *session, r *kmsg.DescribeLogDirsRequest, a *kmsg.DescribeLogDirsResponse) error {
-	inventory, err := s.inventory(wire.RightDescribe)
+	inventory, err := s.inventory(api.RightDescribe)
 	if err != nil {
 		a.ErrorCode = code(err)
 		return nil

@@ -17,7 +17,7 @@ import (
 //   - After a failed login, the connection ends.
 //   - If the server is overloaded, it ends without an answer: clients retry after a lost connection, but not after a failed login.
 func init() {
-	register(api{key: kmsg.SASLAuthenticate, min: 0, max: 2, answer: saslAuthenticate, beforeLogin: true, layout: []field{blob}})
+	register(requestType{key: kmsg.SASLAuthenticate, min: 0, max: 2, answer: saslAuthenticate, beforeLogin: true, layout: []field{blob}})
 }
 
 func saslAuthenticate(s *session, r kmsg.Request) error {

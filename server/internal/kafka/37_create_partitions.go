@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/internal/units"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
 )
@@ -19,7 +19,7 @@ import (
 //   - All topics of a request share one entry. validate_only makes the same checks.
 //   - Each voter has a copy of each partition, so any assignment to them is accepted.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.CreatePartitions, min: 0, max: 3, answer: reply(createPartitions),
 		layout: []field{structs(text, fixed(4), structs(values(fixed(4)))), fixed(5)},
 	})
@@ -34,7 +34,7 @@ func createPartitions(s *session, r *kmsg.CreatePartitionsRequest, a *kmsg.Creat
 		if repeated[in.Topic] {
 			err = errRepeated
 		}
-		changes[i] = broker.Change{Op: wire.GrowTopic, Name: in.Topic, Partitions: uint32(max(in.Count, 0)), Err: err}
+		changes[i] = broker.Change{Op: api.GrowTopic, Name: in.Topic, Partitions: uint32(max(in.Count, 0)), Err: err}
 		if len(t.Partitions) > 0 {
 			changes[i].Objection = b.checkGrowth(in, len(t.Partitions))
 		}

@@ -5,7 +5,7 @@ import "github.com/twmb/franz-go/pkg/kmsg"
 // DeleteGroups deletes empty groups with their offsets. Right: delete on each group. Unless an ACL allows that, also read on the
 // topics of its offsets.
 func init() {
-	register(api{key: kmsg.DeleteGroups, min: 0, max: 3, answer: reply(deleteGroups), layout: []field{values(text)}})
+	register(requestType{key: kmsg.DeleteGroups, min: 0, max: 3, answer: reply(deleteGroups), layout: []field{values(text)}})
 }
 
 func deleteGroups(s *session, r *kmsg.DeleteGroupsRequest, a *kmsg.DeleteGroupsResponse) error {

@@ -7,7 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
 )
 
@@ -16,7 +16,7 @@ import (
 //   - The leader of the cluster is the preferred leader of each partition, so no election is needed.
 //   - Only a majority of the voters can elect a leader. There are no unclean elections.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.ElectLeaders, min: 0, max: 2, answer: reply(electLeaders),
 		layout: []field{fixed(1).since(1), structs(text, values(fixed(4))), fixed(4)},
 	})
@@ -29,7 +29,7 @@ const (
 )
 
 func electLeaders(s *session, r *kmsg.ElectLeadersRequest, a *kmsg.ElectLeadersResponse) error {
-	inventory, refused := s.inventory(wire.RightAlter)
+	inventory, refused := s.inventory(api.RightAlter)
 	empty := r.Topics != nil && len(r.Topics) == 0
 	if refused == nil && !empty && r.ElectionType != preferredElection && r.ElectionType != uncleanElection {
 		refused = fmt.Errorf("%w: type of election %d: must be 0 or 1", kerr.InvalidRequest, r.ElectionType)

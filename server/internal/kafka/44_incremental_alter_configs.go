@@ -6,7 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -15,7 +15,7 @@ import (
 
 // IncrementalAlterConfigs changes some settings of topics and groups. Right: alter-configs on each resource. See alterConfigs for the rules.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.IncrementalAlterConfigs, min: 0, max: 1, answer: reply(incrementalAlterConfigs),
 		layout: []field{structs(fixed(1), text, structs(text, fixed(1), text)), fixed(1)},
 	})
@@ -92,7 +92,7 @@ func (s *session) alterConfigs(all []alteration, dryRun bool) []error {
 			errs[i] = fault.New(fault.InvalidRequest, "the name of the topic is empty")
 		default:
 			settings := slices.DeleteFunc(a.settings, removesUnknown)
-			changes = append(changes, broker.Change{Op: wire.AlterTopic, Name: a.name, Settings: settings, Replace: a.replace})
+			changes = append(changes, broker.Change{Op: api.AlterTopic, Name: a.name, Settings: settings, Replace: a.replace})
 			positions = append(positions, i)
 		}
 	}
@@ -105,7 +105,7 @@ func (s *session) alterConfigs(all []alteration, dryRun bool) []error {
 
 // alterGroup changes the settings of a group.
 func (s *session) alterGroup(a *alteration, b *brokers, dryRun bool) error {
-	if err := s.checkResource(a.configResource, wire.RightAlterConfigs, b); err != nil {
+	if err := s.checkResource(a.configResource, api.RightAlterConfigs, b); err != nil {
 		return err
 	}
 	change := coordinator.SettingsChange{Group: a.name, Replace: a.replace, DryRun: dryRun}
@@ -136,7 +136,7 @@ var idleNodeSettings = []string{
 // checkUnchanged accepts an alteration of a resource other than a topic or a group if nothing needs to happen. Kafka's tool for reassignments,
 // for example, sets and removes limits for the traffic between nodes.
 func (s *session) checkUnchanged(a *alteration, b *brokers) error {
-	if err := s.checkResource(a.configResource, wire.RightAlterConfigs, b); err != nil {
+	if err := s.checkResource(a.configResource, api.RightAlterConfigs, b); err != nil {
 		return err
 	}
 	if a.kind == kmsg.ConfigResourceTypeBrokerLogger && a.replace {

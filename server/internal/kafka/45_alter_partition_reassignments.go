@@ -7,21 +7,21 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 )
 
 // AlterPartitionReassignments changes nothing. Right: alter on the cluster.
 //
 //   - Each voter has a copy of each partition, so an assignment to voters is complete at once. The other voters keep their copies.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.AlterPartitionAssignments, min: 0, max: 1, answer: reply(alterReassignments),
 		layout: []field{fixed(4), fixed(1).since(1), structs(text, structs(fixed(4), values(fixed(4))))},
 	})
 }
 
 func alterReassignments(s *session, r *kmsg.AlterPartitionAssignmentsRequest, a *kmsg.AlterPartitionAssignmentsResponse) error {
-	inventory, refused := s.inventory(wire.RightAlter)
+	inventory, refused := s.inventory(api.RightAlter)
 	a.ErrorCode, a.ErrorMessage = codeAndText(refused)
 	a.AllowReplicationFactorChange = r.AllowReplicationFactorChange || refused != nil || len(r.Topics) == 0
 	if refused == nil && len(r.Topics) == 0 {

@@ -3,21 +3,21 @@ package kafka
 import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 )
 
 // ListPartitionReassignments lists the partitions that are moving. Right: describe on the cluster.
 //
 //   - The list is empty, because each reassignment is complete at once. DescribeQuorum shows a new node as an observer.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.ListPartitionReassignments, min: 0, max: 0, answer: reply(listReassignments),
 		layout: []field{fixed(4), structs(text, values(fixed(4)))},
 	})
 }
 
 func listReassignments(s *session, r *kmsg.ListPartitionReassignmentsRequest, a *kmsg.ListPartitionReassignmentsResponse) error {
-	a.ErrorCode, a.ErrorMessage = codeAndText(s.caller.CheckCluster(wire.RightDescribe))
+	a.ErrorCode, a.ErrorMessage = codeAndText(s.caller.CheckCluster(api.RightDescribe))
 	if a.ErrorCode == 0 {
 		return nil
 	}

@@ -11,7 +11,7 @@ import (
 //
 //   - A group with members must be a group of consumers. It keeps its offsets in the topics that they subscribe to.
 func init() {
-	register(api{key: kmsg.OffsetDelete, min: 0, max: 0, answer: reply(offsetDelete), layout: []field{text, structs(text, structs(fixed(4)))}})
+	register(requestType{key: kmsg.OffsetDelete, min: 0, max: 0, answer: reply(offsetDelete), layout: []field{text, structs(text, structs(fixed(4)))}})
 }
 
 func offsetDelete(s *session, r *kmsg.OffsetDeleteRequest, a *kmsg.OffsetDeleteResponse) error {

@@ -7,20 +7,20 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 )
 
 // DescribeClientQuotas lists the quotas that match a filter. Right: describe-configs on the cluster.
 //
 //   - The list is empty, because Zue has no quotas. kafka-configs needs it to describe users.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.DescribeClientQuotas, min: 0, max: 1, answer: reply(describeClientQuotas), layout: []field{structs(text, fixed(1), text), fixed(1)},
 	})
 }
 
 func describeClientQuotas(s *session, r *kmsg.DescribeClientQuotasRequest, a *kmsg.DescribeClientQuotasResponse) error {
-	a.ErrorCode, a.ErrorMessage = codeAndTextOrEmpty(cmp.Or(s.caller.CheckCluster(wire.RightDescribeConfigs), checkQuotaFilter(r.Components)))
+	a.ErrorCode, a.ErrorMessage = codeAndTextOrEmpty(cmp.Or(s.caller.CheckCluster(api.RightDescribeConfigs), checkQuotaFilter(r.Components)))
 	if a.ErrorCode == 0 {
 		a.Entries = []kmsg.DescribeClientQuotasResponseEntry{}
 	}

@@ -14,7 +14,7 @@ import (
 
 // DescribeUserSCRAMCredentials returns the mechanisms of some or all users. Right: describe on the cluster.
 func init() {
-	register(api{key: kmsg.DescribeUserSCRAMCredentials, min: 0, max: 0, answer: reply(describeCredentials), layout: []field{structs(text)}})
+	register(requestType{key: kmsg.DescribeUserSCRAMCredentials, min: 0, max: 0, answer: reply(describeCredentials), layout: []field{structs(text)}})
 }
 
 func describeCredentials(s *session, r *kmsg.DescribeUserSCRAMCredentialsRequest, a *kmsg.DescribeUserSCRAMCredentialsResponse) error {

@@ -10,8 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
-	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/fault"
 )
@@ -21,7 +21,7 @@ import (
 //   - Only a key can add the first user, which becomes an administrator.
 //   - A change ends the logins with the old credential.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.AlterUserSCRAMCredentials, min: 0, max: 0, answer: reply(alterCredentials),
 		layout: []field{structs(text, fixed(1)), structs(text, fixed(5), blob, blob)},
 	})
@@ -29,10 +29,10 @@ func init() {
 
 func alterCredentials(s *session, r *kmsg.AlterUserSCRAMCredentialsRequest, a *kmsg.AlterUserSCRAMCredentialsResponse) error {
 	users, denied := s.usersWithPasswords()
-	denied = cmp.Or(s.caller.CheckCluster(wire.RightAlter), denied)
-	var changes []wire.UserChangeRequest
+	denied = cmp.Or(s.caller.CheckCluster(api.RightAlter), denied)
+	var changes []auth.UserChange
 	errs := map[string]error{}
-	add := func(m wire.UserChangeRequest) {
+	add := func(m auth.UserChange) {
 		if earlier, seen := errs[m.Name]; seen {
 			errs[m.Name] = cmp.Or(earlier, errUserRepeated)
 		} else {
@@ -40,16 +40,16 @@ func alterCredentials(s *session, r *kmsg.AlterUserSCRAMCredentialsRequest, a *k
 		}
 	}
 	for _, d := range r.Deletions {
-		add(wire.UserChangeRequest{Op: wire.UserDeleteCredential, Name: d.Name, Mechanism: scram.Mechanism(d.Mechanism)})
+		add(auth.UserChange{Op: auth.UserDeleteCredential, Name: d.Name, Mechanism: scram.Mechanism(d.Mechanism)})
 	}
 	for _, u := range r.Upsertions {
 		c := scram.Credential{Mechanism: scram.Mechanism(u.Mechanism), Iterations: uint32(u.Iterations), Salt: u.Salt}
 		if len(u.SaltedPassword) > 0 {
 			c.SetKeys(u.SaltedPassword)
 		}
-		add(wire.UserChangeRequest{Op: wire.UserSetCredentials, Name: u.Name, Mechanism: c.Mechanism, Credentials: []scram.Credential{c}})
+		add(auth.UserChange{Op: auth.UserSetCredentials, Name: u.Name, Mechanism: c.Mechanism, Credentials: []scram.Credential{c}})
 	}
-	failed := s.changeUsers(slices.DeleteFunc(changes, func(m wire.UserChangeRequest) bool { return errs[m.Name] != nil }))
+	failed := s.changeUsers(slices.DeleteFunc(changes, func(m auth.UserChange) bool { return errs[m.Name] != nil }))
 	if errors.Is(failed, fault.Unauthenticated) { // clients would blame their login
 		failed = fmt.Errorf("%w: %v", kerr.ClusterAuthorizationFailed, failed)
 	}
@@ -62,15 +62,15 @@ func alterCredentials(s *session, r *kmsg.AlterUserSCRAMCredentialsRequest, a *k
 }
 
 // checkCredentialChange checks a change of the credential for m.Mechanism. u is nil if the user has no credentials.
-func checkCredentialChange(m wire.UserChangeRequest, u *auth.User) error {
+func checkCredentialChange(m auth.UserChange, u *auth.User) error {
 	switch invalid := auth.Validate(m); {
 	case m.Name != "" && !slices.Contains(scram.Mechanisms, m.Mechanism):
 		return fmt.Errorf("%w: mechanism %d: must be 1 or 2", kerr.UnsupportedSaslMechanism, int8(m.Mechanism))
-	case m.Name != "" && m.Op == wire.UserDeleteCredential && (u == nil || u.Credential(m.Mechanism) == nil):
+	case m.Name != "" && m.Op == auth.UserDeleteCredential && (u == nil || u.Credential(m.Mechanism) == nil):
 		return errNoCredential
 	case invalid != nil:
 		return fmt.Errorf("%w: %v", kerr.UnacceptableCredential, invalid)
-	case m.Op == wire.UserSetCredentials && m.Credentials[0].StoredKey == nil:
+	case m.Op == auth.UserSetCredentials && m.Credentials[0].StoredKey == nil:
 		return fmt.Errorf("%w: the salted password is empty", kerr.UnacceptableCredential)
 	}
 	return nil

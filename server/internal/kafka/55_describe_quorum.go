@@ -16,7 +16,7 @@ import (
 //
 //   - The offsets are global ones: Zue's one log has the records of all topics, not only metadata.
 func init() {
-	register(api{key: kmsg.DescribeQuorum, min: 0, max: 2, answer: reply(describeQuorum), layout: []field{structs(text, structs(fixed(4)))}})
+	register(requestType{key: kmsg.DescribeQuorum, min: 0, max: 2, answer: reply(describeQuorum), layout: []field{structs(text, structs(fixed(4)))}})
 }
 
 // quorumTopic is Kafka's name for the log of its quorum.

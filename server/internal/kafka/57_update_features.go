@@ -7,7 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 )
 
 // UpdateFeatures changes nothing. Right: alter on the cluster.
@@ -15,7 +15,7 @@ import (
 //   - Zue supports one level of each feature. It accepts that level, and refuses all others.
 //   - As in Kafka, the updates succeed or fail together, and the last one for a feature counts.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.UpdateFeatures, min: 0, max: 2, answer: reply(updateFeatures),
 		layout: []field{fixed(4), structs(text, fixed(3)), fixed(1).since(1)},
 	})
@@ -28,7 +28,7 @@ const (
 )
 
 func updateFeatures(s *session, r *kmsg.UpdateFeaturesRequest, a *kmsg.UpdateFeaturesResponse) error {
-	err := s.caller.CheckCluster(wire.RightAlter)
+	err := s.caller.CheckCluster(api.RightAlter)
 	seen := map[string]bool{}
 	for i := len(r.FeatureUpdates) - 1; i >= 0 && err == nil; i-- {
 		if u := &r.FeatureUpdates[i]; !seen[u.Feature] {

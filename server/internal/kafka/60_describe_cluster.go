@@ -12,7 +12,7 @@ import (
 //   - A node that is down is fenced.
 //   - The nodes have no addresses for controllers.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.DescribeCluster, min: 0, max: 2, answer: reply(describeCluster), layout: []field{fixed(1), fixed(1).since(1), fixed(1).since(2)},
 	})
 }

@@ -15,7 +15,7 @@ import (
 //   - Any node answers, after a barrier.
 //   - The last timestamp of a producer is -1 if its last batch was removed.
 func init() {
-	register(api{key: kmsg.DescribeProducers, answer: reply(describeProducers), layout: []field{structs(text, values(fixed(4)))}})
+	register(requestType{key: kmsg.DescribeProducers, answer: reply(describeProducers), layout: []field{structs(text, values(fixed(4)))}})
 }
 
 func describeProducers(s *session, r *kmsg.DescribeProducersRequest, a *kmsg.DescribeProducersResponse) error {

@@ -3,13 +3,14 @@ package kafka
 import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
 // DescribeTransactions describes transactional ids. Right: describe on each. The answer has only topics that the client may describe.
 func init() {
-	register(api{key: kmsg.DescribeTransactions, answer: reply(describeTransactions), layout: []field{values(text)}})
+	register(requestType{key: kmsg.DescribeTransactions, answer: reply(describeTransactions), layout: []field{values(text)}})
 }
 
 func describeTransactions(s *session, r *kmsg.DescribeTransactionsRequest, a *kmsg.DescribeTransactionsResponse) error {
@@ -34,7 +35,7 @@ func (s *session) transactionTopics(d *txn.Description) (topics []kmsg.DescribeT
 			found.add(topic, index, index)
 		}
 	}
-	if d.WithOffsets && s.caller.May(wire.RightDescribe, wire.OffsetsTopic) {
+	if d.WithOffsets && s.caller.May(api.RightDescribe, wire.OffsetsTopic) {
 		found.add(wire.OffsetsTopic, 0, 0)
 	}
 	for _, t := range found.topics {

@@ -16,7 +16,7 @@ import (
 //   - Clients ask all nodes, so a follower answers with an empty list.
 //   - A pattern that is too complex, or too slow for the present ids, is invalid.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.ListTransactions, min: 0, max: 2, answer: reply(listTransactions),
 		layout: []field{values(text), values(fixed(8)), fixed(8).since(1), text.since(2)},
 	})

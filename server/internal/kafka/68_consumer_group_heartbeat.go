@@ -17,7 +17,7 @@ import (
 //   - A join upgrades a classic group (server/MIXED.md). Unlike in Kafka, that needs describe on the topics of all members.
 //   - The answer repeats the assignment until the member reports it. server/CONSUMERS.md has the other rules.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.ConsumerGroupHeartbeat, min: 0, max: 1, answer: reply(consumerGroupHeartbeat),
 		layout: []field{text, text, fixed(4), text, text, fixed(4), values(text), text.since(1), text, structs(fixed(16), values(fixed(4)))},
 	})

@@ -17,7 +17,7 @@ import (
 //
 //   - It does not find a classic group. Clients then use DescribeGroups.
 func init() {
-	register(api{key: kmsg.ConsumerGroupDescribe, min: 0, max: 1, answer: reply(consumerGroupDescribe), layout: []field{values(text), fixed(1)}})
+	register(requestType{key: kmsg.ConsumerGroupDescribe, min: 0, max: 1, answer: reply(consumerGroupDescribe), layout: []field{values(text), fixed(1)}})
 }
 
 // The types of members, which say what protocol they use.

@@ -7,7 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
@@ -15,7 +15,7 @@ import (
 //
 //   - No subscription to the metrics of clients has settings. Version 0 lists only these.
 func init() {
-	register(api{key: kmsg.ListConfigResources, min: 0, max: 1, answer: reply(listConfigResources), layout: []field{values(fixed(1)).since(1)}})
+	register(requestType{key: kmsg.ListConfigResources, min: 0, max: 1, answer: reply(listConfigResources), layout: []field{values(fixed(1)).since(1)}})
 }
 
 // resourceMemory is the memory, in bytes, for a resource in the answer, without its name.
@@ -27,7 +27,7 @@ var resourceTypes = []kmsg.ConfigResourceType{
 }
 
 func listConfigResources(s *session, r *kmsg.ListConfigResourcesRequest, a *kmsg.ListConfigResourcesResponse) error {
-	inventory, err := s.inventory(wire.RightDescribeConfigs)
+	inventory, err := s.inventory(api.RightDescribeConfigs)
 	unknown := func(kind int8) bool { return !slices.Contains(resourceTypes, kmsg.ConfigResourceType(kind)) }
 	if err == nil && slices.ContainsFunc(r.ResourceTypes, unknown) {
 		err = kerr.UnsupportedVersion

@@ -17,7 +17,7 @@ import (
 //
 //   - Raft elects the leader, so the lists of eligible leaders are empty.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.DescribeTopicPartitions, answer: reply(describeTopicPartitions),
 		layout: []field{structs(text), fixed(4), nullable(text, fixed(4))},
 	})

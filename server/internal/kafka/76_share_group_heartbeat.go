@@ -14,7 +14,7 @@ import (
 //   - Each member gets all partitions of its topics, with its first answer.
 //   - A new leader knows no members, so they join again.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.ShareGroupHeartbeat, min: 1, max: 1, answer: reply(shareGroupHeartbeat),
 		layout: []field{text, text, fixed(4), text, values(text)},
 	})

@@ -11,7 +11,7 @@ import (
 
 // ShareGroupDescribe describes share groups and their members. Right: describe on each group, and on the topics of its members' partitions.
 func init() {
-	register(api{key: kmsg.ShareGroupDescribe, min: 1, max: 1, answer: reply(shareGroupDescribe), layout: []field{values(text), fixed(1)}})
+	register(requestType{key: kmsg.ShareGroupDescribe, min: 1, max: 1, answer: reply(shareGroupDescribe), layout: []field{values(text), fixed(1)}})
 }
 
 func shareGroupDescribe(s *session, r *kmsg.ShareGroupDescribeRequest, a *kmsg.ShareGroupDescribeResponse) error {

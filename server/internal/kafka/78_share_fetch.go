@@ -20,7 +20,7 @@ import (
 //   - A batch has only the locked records, unless it is compressed or compacted.
 //     Offsets without a record are not locked, so clients acknowledge no gaps.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.ShareFetch, min: 1, max: 2, answer: reply(shareFetch), streaming: true,
 		layout: []field{
 			text, text, fixed(24), fixed(2).since(2),

@@ -8,7 +8,7 @@ import (
 
 // ShareAcknowledge acknowledges records of a share group, and may close the share session. Right: read on the group, and on each topic.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.ShareAcknowledge, min: 1, max: 2, answer: reply(shareAcknowledge), streaming: true,
 		layout: []field{text, text, fixed(4), fixed(1).since(2), structs(fixed(16), structs(fixed(4), structs(fixed(16), values(fixed(1)))))},
 	})

@@ -16,7 +16,7 @@ import (
 //
 //   - A partition that is unknown, or that the group has not read, has the start offset -1.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.DescribeShareGroupOffsets, min: 0, max: 1, answer: reply(describeShareGroupOffsets),
 		layout: []field{structs(text, structs(text, values(fixed(4))))},
 	})

@@ -13,7 +13,7 @@ import (
 //
 //   - It is also refused while a worker without membership has a lock.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.AlterShareGroupOffsets, min: 0, max: 0, answer: reply(alterShareGroupOffsets),
 		layout: []field{text, structs(text, structs(fixed(12)))},
 	})

@@ -10,7 +10,7 @@ import (
 //
 //   - It is also refused while a worker without membership has a lock.
 func init() {
-	register(api{key: kmsg.DeleteShareGroupOffsets, min: 0, max: 0, answer: reply(deleteShareGroupOffsets), layout: []field{text, structs(text)}})
+	register(requestType{key: kmsg.DeleteShareGroupOffsets, min: 0, max: 0, answer: reply(deleteShareGroupOffsets), layout: []field{text, structs(text)}})
 }
 
 func deleteShareGroupOffsets(s *session, r *kmsg.DeleteShareGroupOffsetsRequest, a *kmsg.DeleteShareGroupOffsetsResponse) error {

@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/limit"
 )
@@ -22,19 +22,19 @@ const principalPrefix = "User:"
 
 // resourcePrefixes has the start of the patterns for each type of resource, except for topics.
 var resourcePrefixes = map[kmsg.ACLResourceType]string{
-	kmsg.ACLResourceTypeGroup:           wire.GroupPrefix,
-	kmsg.ACLResourceTypeTransactionalId: wire.TransactionPrefix,
-	kmsg.ACLResourceTypeCluster:         wire.ClusterPrefix,
+	kmsg.ACLResourceTypeGroup:           api.GroupPrefix,
+	kmsg.ACLResourceTypeTransactionalId: api.TransactionPrefix,
+	kmsg.ACLResourceTypeCluster:         api.ClusterPrefix,
 }
 
 // acl is a grant of a user, and the same in Kafka's terms.
 type acl struct {
 	kmsg.DeleteACLsResponseResultMatchingACL
 	user  string
-	grant wire.Grant
+	grant api.Grant
 }
 
-func newACL(user string, g wire.Grant) acl {
+func newACL(user string, g api.Grant) acl {
 	g.ACL = true
 	a := acl{user: user, grant: g}
 	a.Principal, a.Host, a.Operation, a.PermissionType = principalPrefix+user, "*", aclOperations[g.Right], kmsg.ACLPermissionTypeAllow
@@ -50,8 +50,8 @@ func newACL(user string, g wire.Grant) acl {
 	return a
 }
 
-func (a *acl) change(op wire.UserOp) wire.UserChangeRequest {
-	return wire.UserChangeRequest{Op: op, Name: a.user, Grant: a.grant}
+func (a *acl) change(op auth.UserOp) auth.UserChange {
+	return auth.UserChange{Op: op, Name: a.user, Grant: a.grant}
 }
 
 // aclFilter is the filter of DeleteACLs, and of DescribeACLs.
@@ -92,7 +92,7 @@ func beyondKafka(r kmsg.ACLResourceType, p kmsg.ACLResourcePatternType, o kmsg.A
 }
 
 // checkACLs returns an error unless the cluster has ACLs, and the client has a right on the cluster.
-func (s *session) checkACLs(right wire.Right) error {
+func (s *session) checkACLs(right api.Right) error {
 	if s.Identity.Name == "" {
 		return fmt.Errorf("%w: the cluster has no users", kerr.SecurityDisabled)
 	}
@@ -101,7 +101,7 @@ func (s *session) checkACLs(right wire.Right) error {
 
 // users catches up, because clients ask any node, and returns all users. It needs the right describe on the cluster.
 func (s *session) users() ([]*auth.User, error) {
-	if err := s.caller.CheckCluster(wire.RightDescribe); err != nil {
+	if err := s.caller.CheckCluster(api.RightDescribe); err != nil {
 		return nil, err
 	}
 	if _, err := s.caller.Barrier(0); err != nil {
@@ -111,7 +111,7 @@ func (s *session) users() ([]*auth.User, error) {
 }
 
 // allACLs returns all ACLs, sorted by their resources, if the client has a right on the cluster.
-func (s *session) allACLs(right wire.Right) (all []acl, err error) {
+func (s *session) allACLs(right api.Right) (all []acl, err error) {
 	if err := s.checkACLs(right); err != nil {
 		return nil, err
 	}
@@ -134,12 +134,12 @@ func (s *session) allACLs(right wire.Right) (all []acl, err error) {
 }
 
 // aclMemory returns the approximate memory, in bytes, for an ACL in an answer.
-func aclMemory(user string, g wire.Grant) int {
+func aclMemory(user string, g api.Grant) int {
 	return elementMemory + limit.GrowthFactor*(len(user)+len(g.Pattern))
 }
 
 // changeUsers makes all changes, or none. Without a leader, the error is NOT_CONTROLLER, as for changes of topics.
-func (s *session) changeUsers(changes []wire.UserChangeRequest) error {
+func (s *session) changeUsers(changes []auth.UserChange) error {
 	err := s.caller.ChangeUsers(changes...)
 	if code(err) == kerr.NotLeaderForPartition.Code {
 		return fmt.Errorf("%w: %v", kerr.NotController, err)

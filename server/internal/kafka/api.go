@@ -12,8 +12,8 @@ import (
 	"github.com/zue-log/zue/server/internal/fault"
 )
 
-// api describes one type of request. Its file registers it.
-type api struct {
+// requestType describes one type of request. Its file registers it.
+type requestType struct {
 	key      kmsg.Key
 	min, max int16 // versions
 	// layout has the fields of these versions. layout.go explains them.
@@ -27,9 +27,9 @@ type api struct {
 }
 
 // apis has the supported requests. It does not change after the start of the program.
-var apis = map[kmsg.Key]*api{}
+var apis = map[kmsg.Key]*requestType{}
 
-func register(a api) { apis[a.key] = &a }
+func register(a requestType) { apis[a.key] = &a }
 
 // reply adapts a function that fills in the response to a request. The memory for a response of the request's shape is paid. A
 // function with a larger response takes more from s.Meter, and returns the error, for which Kafka has no code.

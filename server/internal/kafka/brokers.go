@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 )
 
 // brokers is what Kafka's clients learn about the nodes.
@@ -30,7 +30,7 @@ type node = kmsg.MetadataResponseBroker
 
 // nodes returns the addresses of nodes. The client reaches a server without an address as it has reached it now. Like Kafka, it
 // leaves out the nodes that lack the client's listener.
-func (s *session) nodes(all []wire.NodeStatus) (nodes []node) {
+func (s *session) nodes(all []api.NodeStatus) (nodes []node) {
 	for _, n := range all {
 		address := cmp.Or(n.Address, s.LocalAddr().String())
 		if s.External() {
@@ -57,7 +57,7 @@ func (s *session) brokers() brokers {
 	for _, v := range c.Voters {
 		b.voters = append(b.voters, int32(v))
 		// Only the leader knows which voters lag.
-		lags := slices.ContainsFunc(c.Replicas, func(r wire.ReplicaStatus) bool { return r.Node == v && r.Kind == "voter" && !r.InSync })
+		lags := slices.ContainsFunc(c.Replicas, func(r api.ReplicaStatus) bool { return r.Node == v && r.Kind == "voter" && !r.InSync })
 		switch {
 		case b.find(int32(v)) == nil:
 			b.offline = append(b.offline, int32(v))
@@ -86,7 +86,7 @@ func (b *brokers) find(id int32) *node {
 
 // liveNodes leaves out nodes that are down, as Kafka does, because some calls of clients need an answer from each node. A
 // node that reaches no majority may itself be cut off, so it names all nodes.
-func liveNodes(c *wire.ClusterStatus) (live []wire.NodeStatus) {
+func liveNodes(c *api.ClusterStatus) (live []api.NodeStatus) {
 	voters := 0
 	for _, n := range c.Nodes {
 		if n.Connected || n.Node == c.Leader {

@@ -5,12 +5,12 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
 )
 
 // inventory catches up, and returns all partitions if the client has a right on the cluster.
-func (s *session) inventory(right wire.Right) (*broker.Inventory, error) {
+func (s *session) inventory(right api.Right) (*broker.Inventory, error) {
 	s.catchUp()
 	return s.caller.Inventory(right)
 }

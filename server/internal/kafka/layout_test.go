@@ -35,16 +35,16 @@ func fillFields(v reflect.Value) {
 
 // The scan of each version of each request ends exactly where kmsg's encoding ends.
 func TestLayouts(t *testing.T) {
-	for key, api := range apis {
-		for version := api.min; version <= api.max; version++ {
+	for key, requestType := range apis {
+		for version := requestType.min; version <= requestType.max; version++ {
 			r := key.Request()
 			r.SetVersion(version)
 			fillFields(reflect.ValueOf(r).Elem())
 			body := r.AppendTo(nil)
-			_, err := scanRequest(r, api.layout, body)
+			_, err := scanRequest(r, requestType.layout, body)
 			require.NoError(t, err, "%s %d", key.Name(), version)
 			if len(body) > 0 {
-				_, err = scanRequest(r, api.layout, body[:len(body)-1])
+				_, err = scanRequest(r, requestType.layout, body[:len(body)-1])
 				require.Error(t, err, "%s %d", key.Name(), version)
 			}
 		}

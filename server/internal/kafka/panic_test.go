@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/server/internal/kafka"
 	"github.com/zue-log/zue/tests/harness"
@@ -29,6 +29,6 @@ func TestPanicEndsOneConnection(t *testing.T) {
 	answer, err := io.ReadAll(c)
 	require.NoError(t, err)
 	require.Empty(t, answer)
-	panics := slices.IndexFunc(m.Status().Limits, func(l wire.LimitStatus) bool { return l.Name == "panic" })
+	panics := slices.IndexFunc(m.Status().Limits, func(l api.LimitStatus) bool { return l.Name == "panic" })
 	require.EqualValues(t, 1, m.Status().Limits[panics].Count)
 }

@@ -157,7 +157,7 @@ func (s *session) handle() error {
 }
 
 // decode decodes s.frame, if the client may send this request, and when it has the memory for that. a is nil for an unknown key.
-func (s *session) decode(a *api, version int16) (kmsg.Request, error) {
+func (s *session) decode(a *requestType, version int16) (kmsg.Request, error) {
 	if a == nil || version < a.min || version > a.max {
 		return nil, kerr.UnsupportedVersion
 	}

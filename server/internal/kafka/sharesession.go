@@ -10,7 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -57,7 +57,7 @@ func (s *session) checkShareSender(group, member *string) error {
 	if group == nil {
 		return fault.New(fault.InvalidRequest, "Invalid group id in the request.")
 	}
-	if err := s.caller.CheckGroup(wire.RightRead, *group); err != nil {
+	if err := s.caller.CheckGroup(api.RightRead, *group); err != nil {
 		return err
 	}
 	if id := orEmpty(member); id == "" || len(id) > share.MaxMemberID {

@@ -1,9 +1,6 @@
 package native
 
 import (
-	"encoding/binary"
-	"fmt"
-
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -34,31 +31,20 @@ const (
 // requests has an entry for each type of request.
 var requests = [256]request{
 	wire.TypeAppendRequest:          {atOnce, (*session).takeRecord},
-	wire.TypePartitionAppendRequest: {atOnce, onLog((*session).takePartitionRecord)},
-	wire.TypeBatchAppendRequest:     {atOnce, onLog((*session).takeBatches)},
-	wire.TypeImportRequest:          {atOnce, onLog((*session).takeImported)},
-	wire.TypeProducerRequest:        {onLeader, onLog(reply(newProducer))},
+	wire.TypePartitionAppendRequest: {atOnce, parsed((*session).takePartitionRecord)},
+	wire.TypeBatchAppendRequest:     {atOnce, parsed((*session).takeBatches)},
+	wire.TypeImportRequest:          {atOnce, parsed((*session).takeImported)},
+	wire.TypeProducerRequest:        {onLeader, parsed(reply(newProducer))},
 	wire.TypeReadRequest:            {onMember, parsed((*session).read)},
-	wire.TypePartitionReadRequest:   {onMember, onLog((*session).readPartition)},
-	wire.TypeFetchRequest:           {onMember, onLog((*session).fetch)},
-	wire.TypeOffsetForTimeRequest:   {onMember, onLog(reply(offsetForTime))},
-	wire.TypeBarrierRequest:         {onAnyNode, onLog(reply(barrier))},
-	wire.TypeTopicsRequest:          {onMember, onLog(reply(topics))},
-	wire.TypeTopicChangeRequest:     {onLeader, onLog((*session).changeTopics)},
-	wire.TypeTrimRequest:            {onLeader, onLog(reply(trim))},
+	wire.TypePartitionReadRequest:   {onMember, parsed((*session).readPartition)},
+	wire.TypeFetchRequest:           {onMember, parsed((*session).fetch)},
+	wire.TypeOffsetForTimeRequest:   {onMember, parsed(reply(offsetForTime))},
+	wire.TypeBarrierRequest:         {onAnyNode, parsed(reply(barrier))},
 	wire.TypeHelloRequest:           {beforeLogin, parsed((*session).hello)},
 	wire.TypeLoginRequest:           {beforeLogin, parsed((*session).login)},
-	wire.TypeUsersRequest:           {onMember, parsed(reply(listUsers))},
-	wire.TypeUserChangeRequest:      {onMember, parsed(reply(changeUser))},
-	wire.TypeStatusRequest:          {onAnyNode, onLog((*session).status)},
-	wire.TypeChainRequest:           {onAnyNode, onLog(reply((*broker.Caller).Chain))},
-	wire.TypeTransferRequest:        {onAnyNode, onLog(reply((*broker.Caller).Transfer))},
-	wire.TypeRemoveRequest:          {onAnyNode, onLog(reply((*broker.Caller).RemoveNodes))},
-	wire.TypeAddNodeRequest:         {onAnyNode, onLog(reply((*broker.Caller).AddNode))},
 	wire.TypeCallRequest:            {onAnyNode, parsed((*session).call)},
-	wire.TypeClaimBucketRequest:     {onAnyNode, onLog(reply((*broker.Caller).ClaimBucket))},
-	wire.TypeSnapshotRequest:        {onAnyNode, onLog((*session).snapshot)},
-	wire.TypeSnapshotReadRequest:    {onAnyNode, onLog((*session).readSnapshot)},
+	wire.TypeSnapshotRequest:        {onAnyNode, parsed((*session).snapshot)},
+	wire.TypeSnapshotReadRequest:    {onAnyNode, parsed((*session).readSnapshot)},
 	wire.TypePeerHello:              {beforeLogin, (*session).refusePeer},
 }
 
@@ -74,18 +60,6 @@ func parsed[M any](answer func(*session, M) error) handler {
 			return err
 		}
 		return answer(s, m)
-	}
-}
-
-// onLog is like parsed, for requests that start with the id of a log. The only log is 0.
-func onLog[M any](answer func(*session, M) error) handler {
-	handle := parsed(answer)
-	return func(s *session, payload []byte) error {
-		if len(payload) < 4 || binary.LittleEndian.Uint32(payload) == 0 {
-			return handle(s, payload)
-		}
-		text := fmt.Sprintf("log %d does not exist: the only log is 0", binary.LittleEndian.Uint32(payload))
-		return &wire.Error{Code: wire.CodeUnknownLog, Message: text}
 	}
 }
 
@@ -106,7 +80,7 @@ func (s *session) hello(m wire.HelloRequest) error {
 	}
 	s.Debug("hello", "name", m.Client, "version", m.Version)
 	s.saidHello = true
-	s.Out = wire.HelloResponse{Version: min(m.Version, wire.ProtocolVersion), Server: s.software, MaxFrame: wire.MaxLargeFrame}.AppendTo(s.Out)
+	s.Out = wire.HelloResponse{Version: min(m.Version, wire.ProtocolVersion), Server: s.software}.AppendTo(s.Out)
 	return nil
 }
 
@@ -122,32 +96,6 @@ func (s *session) login(m wire.LoginRequest) error {
 // refusePeer refuses a peer hello. As the first frame, it would have made the connection that of another node.
 func (s *session) refusePeer([]byte) error {
 	return &wire.Error{Code: wire.CodeInvalidMessage, Message: "a peer hello must be the first frame of a connection"}
-}
-
-func listUsers(c *broker.Caller, _ wire.UsersRequest) (m wire.UsersResponse, err error) {
-	m.Users, err = c.Users()
-	return m, err
-}
-
-func changeUser(c *broker.Caller, m wire.UserChangeRequest) (wire.UserChangeResponse, error) {
-	return wire.UserChangeResponse{}, c.ChangeUsers(m)
-}
-
-func (s *session) status(wire.StatusRequest) error {
-	leave, err := s.Meter.EnterScan()
-	if err != nil {
-		return err
-	}
-	defer leave()
-	st, err := s.caller.Status()
-	if err != nil {
-		return err
-	}
-	if s.External() {
-		st.Cluster.UseExternal()
-	}
-	s.Out = st.Response().AppendTo(s.Out)
-	return nil
 }
 
 // call runs an administrative operation. A follower names the leader instead of forwarding, as it does for appends.

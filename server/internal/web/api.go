@@ -29,17 +29,15 @@ const (
 // addAPI adds the operations under /v1, and their description.
 func (s *Server) addAPI() {
 	strictJSON := huma.Format{Marshal: huma.DefaultJSONFormat.Marshal, Unmarshal: recordtext.Decode}
-	api := humago.New(s.routes, huma.Config{
+	routes := humago.New(s.routes, huma.Config{
 		OpenAPI: describeAPI(), Formats: map[string]huma.Format{jsonType: strictJSON, "json": strictJSON},
 		RejectUnknownQueryParameters: true, Transformers: []huma.Transformer{keepViolations},
 	})
-	addAppends(api)
-	addReads(api)
-	addTopics(api)
-	addGroups(api)
-	addQueues(api)
-	handle(api, "GET /v1/users", "listUsers", "List all users for an administrator, and otherwise the own user", listUsers)
-	handle(api, "GET /v1/cluster", "describeCluster", "Describe the state of all nodes", s.describeCluster)
+	addAppends(routes)
+	addReads(routes)
+	addGroups(routes)
+	addQueues(routes)
+	handle(routes, "GET /v1/cluster", "describeCluster", "Describe the state of all nodes", s.describeCluster)
 
 	for _, op := range s.o.Operations {
 		s.routes.Handle(op.HTTP, routeOf(op))
@@ -47,10 +45,10 @@ func (s *Server) addAPI() {
 
 	description := sync.OnceValue(func() []byte {
 		for _, op := range s.o.Operations {
-			api.OpenAPI().AddOperation(routeOf(op).describe(api.OpenAPI().Components.Schemas))
+			routes.OpenAPI().AddOperation(routeOf(op).describe(routes.OpenAPI().Components.Schemas))
 		}
-		completeDescription(api.OpenAPI())
-		b, _ := json.Marshal(api.OpenAPI()) // a test reads it
+		completeDescription(routes.OpenAPI())
+		b, _ := json.Marshal(routes.OpenAPI()) // a test reads it
 		return b
 	})
 	s.routes.HandleFunc("GET /v1/openapi.json", func(w http.ResponseWriter, _ *http.Request) {
@@ -115,36 +113,23 @@ func keepViolations(ctx huma.Context, _ string, answer any) (any, error) {
 type withBody[T any] struct{ Body T }
 
 // handle adds an operation that answers with JSON. route is its method and path. The tags of In and Out describe it to huma.
-func handle[In, Out any](api huma.API, route, id, summary string, answer func(*session, *In) (Out, error)) *huma.Operation {
-	return register(api, route, id, summary, 0, func(x *session, in *In) (*withBody[Out], error) {
+func handle[In, Out any](routes huma.API, route, id, summary string, answer func(*session, *In) (Out, error)) *huma.Operation {
+	return register(routes, route, id, summary, 0, func(x *session, in *In) (*withBody[Out], error) {
 		out, err := answer(x, in)
 		return &withBody[Out]{out}, err
 	})
 }
 
-// handleChange adds an operation that answers with a status, and no body.
-func handleChange[In any](api huma.API, route, id, summary string, status int, change func(*session, *In) error) {
-	register(api, route, id, summary, status, func(x *session, in *In) (*struct{}, error) {
-		if err := x.checkWritable(); err != nil {
-			return nil, err
-		}
-		if err := x.caller.AwaitCurrent(); err != nil { // this node checks the permissions and the topic before the leader does
-			return nil, err
-		}
-		return nil, change(x, in)
-	})
-}
-
 // register adds an operation, and returns its description.
-func register[In, Out any](api huma.API, route, id, summary string, status int, answer func(*session, *In) (*Out, error)) *huma.Operation {
+func register[In, Out any](routes huma.API, route, id, summary string, status int, answer func(*session, *In) (*Out, error)) *huma.Operation {
 	method, path, _ := strings.Cut(route, " ")
 	op := huma.Operation{
 		Method: method, Path: path, OperationID: id, Summary: summary, DefaultStatus: status, MaxBodyBytes: maxChangeBytes,
 		Middlewares: huma.Middlewares{prepare},
 	}
 	var described *huma.Operation
-	api.OpenAPI().OnAddOperation = []huma.AddOpFunc{func(_ *huma.OpenAPI, op *huma.Operation) { described = op }}
-	huma.Register(api, op, func(ctx context.Context, in *In) (*Out, error) {
+	routes.OpenAPI().OnAddOperation = []huma.AddOpFunc{func(_ *huma.OpenAPI, op *huma.Operation) { described = op }}
+	huma.Register(routes, op, func(ctx context.Context, in *In) (*Out, error) {
 		x := sessionOf(ctx)
 		out, err := answer(x, in)
 		if err != nil {

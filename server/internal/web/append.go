@@ -13,6 +13,7 @@ import (
 	"github.com/zue-log/zue/internal/partitioner"
 	"github.com/zue-log/zue/internal/recordtext"
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -54,13 +55,13 @@ type TopicPath struct {
 }
 
 // addAppends adds the operations that append. They decode their bodies themselves, because huma would do that twice.
-func addAppends(api huma.API) {
-	describeBody[newRecords](api, handle(api, "POST /v1/topics/{topic}/records", "appendRecords", "Append records to a topic, all or none", appendRecords))
-	describeBody[newAppends](api, handle(api, "POST /v1/append", "append", "Append to several topics, all or none, if partitions end where expected", appendAll))
+func addAppends(routes huma.API) {
+	describeBody[newRecords](routes, handle(routes, "POST /v1/topics/{topic}/records", "appendRecords", "Append records to a topic, all or none", appendRecords))
+	describeBody[newAppends](routes, handle(routes, "POST /v1/append", "append", "Append to several topics, all or none, if partitions end where expected", appendAll))
 }
 
-func describeBody[T any](api huma.API, op *huma.Operation) {
-	op.RequestBody = &huma.RequestBody{Required: true, Content: map[string]*huma.MediaType{jsonType: {Schema: schemaOf[T](api.OpenAPI())}}}
+func describeBody[T any](routes huma.API, op *huma.Operation) {
+	op.RequestBody = &huma.RequestBody{Required: true, Content: map[string]*huma.MediaType{jsonType: {Schema: schemaOf[T](routes.OpenAPI())}}}
 }
 
 func appendRecords(x *session, in *TopicPath) (appended, error) {
@@ -174,7 +175,7 @@ func (e *entry) add(c *broker.Caller, a *newAppend, now int64) error {
 	if err != nil {
 		return fault.New(fault.InvalidRequest, "append to %.250q: %w", a.Topic, err)
 	}
-	if err := c.CheckTopic(wire.RightWrite, a.Topic); err != nil {
+	if err := c.CheckTopic(api.RightWrite, a.Topic); err != nil {
 		return err
 	}
 	t, err := c.FindTopic(a.Topic)
@@ -194,7 +195,7 @@ func (e *entry) add(c *broker.Caller, a *newAppend, now int64) error {
 			return fault.New(fault.InvalidRequest, "record %d for %s: %w", i+1, a.Topic, err)
 		case partition != recordtext.NoPartition:
 			if r.Partition != recordtext.NoPartition && r.Partition != partition {
-				return fault.New(contradiction, "record %d for %s names partition %d, but its append is for partition %d", i+1, a.Topic, r.Partition, partition)
+				return fault.New(fault.Contradiction, "record %d for %s names partition %d, but its append is for partition %d", i+1, a.Topic, r.Partition, partition)
 			}
 			r.Partition = partition
 		case r.Partition != recordtext.NoPartition:

@@ -16,7 +16,7 @@ import (
 
 	"github.com/zue-log/zue/internal/health"
 	"github.com/zue-log/zue/internal/units"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 )
 
 const (
@@ -31,11 +31,11 @@ const (
 
 // node is the state of a node, as it tells the others.
 type node struct {
-	Node    uint16       `json:"node"`
-	Address string       `json:"address,omitempty"`
-	Error   string       `json:"error,omitempty" doc:"Why the node does not answer. Then it has no status and no samples."`
-	Status  *wire.Status `json:"status,omitempty"`
-	Samples []sample     `json:"samples,omitempty" doc:"The appends that it has acknowledged in each 10 s of the last hour."`
+	Node    uint16      `json:"node"`
+	Address string      `json:"address,omitempty"`
+	Error   string      `json:"error,omitempty" doc:"Why the node does not answer. Then it has no status and no samples."`
+	Status  *api.Status `json:"status,omitempty"`
+	Samples []sample    `json:"samples,omitempty" doc:"The appends that it has acknowledged in each 10 s of the last hour."`
 }
 
 // cluster is the state of all nodes.
@@ -55,7 +55,7 @@ func sinceOf(r *http.Request) int64 {
 }
 
 // status returns the status of this node, with the addresses at which the client of a request reaches the nodes.
-func status(x *session) (wire.Status, error) {
+func status(x *session) (api.Status, error) {
 	st, err := x.caller.Status()
 	if err == nil && x.External() {
 		st.Cluster.UseExternal()
@@ -134,7 +134,7 @@ func (c *cluster) judge() {
 func refusal(c *health.Cluster) string {
 	if c.Leader == nil {
 		follows := func(n health.Node) bool {
-			return n.Status != nil && slices.ContainsFunc(n.Status.Cluster.Nodes, func(s wire.NodeStatus) bool {
+			return n.Status != nil && slices.ContainsFunc(n.Status.Cluster.Nodes, func(s api.NodeStatus) bool {
 				return s.Node == n.Status.Cluster.Leader && s.Connected
 			})
 		}
@@ -156,7 +156,7 @@ func refusal(c *health.Cluster) string {
 // ask gets the state of another node.
 func (s *Server) ask(ctx context.Context, n *node, since int64) {
 	address := n.Address
-	err := s.get(ctx, fmt.Sprintf("http://%s%s?since=%d", s.o.Broker.Cluster.Reach(n.Node), nodePath, since), n)
+	err := s.get(ctx, fmt.Sprintf("http://%s%s?since=%d", s.o.Addresses.Reach(n.Node), nodePath, since), n)
 	if system, ok := errors.AsType[syscall.Errno](err); ok {
 		err = system // without the address, which the console shows
 	}
@@ -181,7 +181,7 @@ func (s *Server) get(ctx context.Context, url string, n *node) error {
 		return err
 	}
 	r.Host = "localhost" // the node may not know its own name
-	keys := s.o.Broker.Keys
+	keys := s.o.Keys
 	if token := keys.NodeToken(); token != "" {
 		r.Header.Set("Authorization", token)
 	}

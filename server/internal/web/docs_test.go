@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/limit"
@@ -27,14 +27,15 @@ Each server has these metrics at ` + "`/metrics`, besides the usual `go_*` and `
 
 // docs/reference/metrics.md has each metric with its help text.
 func TestMetricsReferencePage(t *testing.T) {
-	st := state{limits: limit.New(limit.Plan{}), busiest: []broker.Load{{}}, letters: []coordinator.GroupCount{{}}}
+	st := state{limits: limit.New(limit.Plan{}), letters: []coordinator.GroupCount{{}}}
+	st.Busiest = []broker.Load{{}}
 	st.dropped = []coordinator.GroupCount{{}}
 	st.dropTotals = map[share.State]uint64{share.Rejected: 0}
 	st.lags = []coordinator.Lag{{Partitions: []coordinator.PartitionLag{{Queue: &coordinator.QueueState{}}}}}
-	st.Limits, st.Refusals = []wire.LimitStatus{{}}, []wire.RefusalStatus{{}}
-	st.Bucket = &wire.BucketStatus{Uploading: true, NewestBase: 1}
+	st.Limits, st.Refusals = []api.LimitStatus{{}}, []api.RefusalStatus{{}}
+	st.Bucket = &api.BucketStatus{Uploading: true, NewestBase: 1}
 	st.groups = map[coordinator.GroupClass]int{{}: 0}
-	st.Cluster = &wire.ClusterStatus{Nodes: []wire.NodeStatus{{Node: 2}}, Replicas: []wire.ReplicaStatus{{Lag: new(uint64)}}}
+	st.Cluster = &api.ClusterStatus{Nodes: []api.NodeStatus{{Node: 2}}, Replicas: []api.ReplicaStatus{{Lag: new(uint64)}}}
 	m := NewMetrics("")
 	m.registry.MustRegister(stateCollector(func() *state { return &st }))
 	families, err := m.registry.Gather()

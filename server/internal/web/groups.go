@@ -45,7 +45,7 @@ func (g *GroupName) resolve() (string, error) {
 		return g.Group, nil
 	}
 	if g.Group != "-" {
-		return "", fault.New(contradiction, "both the path and the query name a group: write - in the path")
+		return "", fault.New(fault.Contradiction, "both the path and the query name a group: write - in the path")
 	}
 	return g.Name, nil
 }

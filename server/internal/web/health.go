@@ -12,7 +12,7 @@ import (
 func (s *Server) health(ready bool) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		knownHost := s.checkHost(r) == nil
-		answerChecks(w, r, s.o.Broker.Health(ready), knownHost)
+		answerChecks(w, r, s.o.Monitor.Health(ready), knownHost)
 	}
 }
 

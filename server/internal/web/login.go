@@ -14,30 +14,30 @@ import (
 // logIn sets the caller of a request. A proxy may send the requests of several users on one connection. So the connection keeps
 // its login only while its requests have the same header Authorization.
 func (x *session) logIn() error {
-	b, r := x.server.o.Broker, x.request
+	o, r := &x.server.o, x.request
 	header := r.Header.Get("Authorization")
-	if !b.Users.LoginRequired() { // a node that has not caught up shows its status, but no records
-		x.caller = b.As(&x.Identity, x.Meter)
-		if !b.Users.LoginRequired() {
+	if !o.Users.LoginRequired() { // a node that has not caught up shows its status, but no records
+		x.caller = o.Access(&x.Identity, x.Meter)
+		if !o.Users.LoginRequired() {
 			return nil
 		}
 	}
 	if x.Identity.Name != "" && header == x.authorization {
-		if x.caller = b.As(&x.Identity, x.Meter); x.caller.Err == nil {
+		if x.caller = o.Access(&x.Identity, x.Meter); x.caller.Err == nil {
 			return nil
 		}
 	}
 	x.LogOut()
 	x.Restrict()
-	if r.URL.Path == nodePath && b.Keys.IsNodeToken(header) {
+	if r.URL.Path == nodePath && o.Keys.IsNodeToken(header) {
 		x.Admit()
-		x.caller, x.out.last = b.As(nil, x.Meter), true
+		x.caller, x.out.last = o.Access(nil, x.Meter), true
 		return nil
 	}
 	if err := x.authenticate(header); err != nil {
 		return err
 	}
-	x.authorization, x.caller = strings.Clone(header), b.As(&x.Identity, x.Meter)
+	x.authorization, x.caller = strings.Clone(header), o.Access(&x.Identity, x.Meter)
 	return x.caller.Err
 }
 
@@ -47,17 +47,17 @@ var errUsersOutdated = fault.New(fault.Overloaded,
 // authenticate is like prove, but says that credentials are wrong only if the node has the newest users. Clients do not retry after
 // status 401, and may have created their token on another node a moment ago.
 func (x *session) authenticate(header string) error {
-	b := x.server.o.Broker
-	version := b.Users.Version()
+	o := &x.server.o
+	version := o.Users.Version()
 	err := x.prove(header)
 	if !errors.Is(err, fault.Unauthenticated) || errors.Is(err, auth.ErrNoLogin) {
 		return err
 	}
-	observer := b.As(nil, x.Meter)
+	observer := o.Access(nil, x.Meter)
 	if !observer.CatchUp() {
 		return errUsersOutdated
 	}
-	if b.Users.Version() == version {
+	if o.Users.Version() == version {
 		return err
 	}
 	return x.prove(header)
@@ -139,6 +139,6 @@ func (s *Server) known(host string) bool {
 		return true
 	}
 	is := func(name string) bool { return host != "" && strings.EqualFold(name, host) }
-	own := s.o.Broker.Cluster.Own()
+	own := s.o.Addresses.Own()
 	return is(hostName(own.Address)) || is(hostName(own.External)) || slices.ContainsFunc(s.o.Hosts, is)
 }

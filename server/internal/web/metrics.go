@@ -9,7 +9,7 @@ import (
 
 	"github.com/zue-log/zue/internal/health"
 	"github.com/zue-log/zue/internal/program"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/limit"
@@ -84,20 +84,16 @@ func (m *Metrics) answered(status int) { m.answers.WithLabelValues(strconv.Itoa(
 
 // state is the state of a server at a scrape.
 type state struct {
-	wire.Status
 	broker.Usage
 	limits    *limit.Limits
 	sentBytes uint64
-	refused   uint64 // batches
-	showIDs   bool   // the caller may see transactional ids
+	showIDs   bool // the caller may see transactional ids
 	// Memory in bytes.
 	requests, members, offsets int64
 	lags                       []coordinator.Lag
 	letters, dropped           []coordinator.GroupCount
 	dropTotals                 map[share.State]uint64
 	groups                     map[coordinator.GroupClass]int
-	sizes                      map[string]uint64 // of the busiest topics
-	busiest                    []broker.Load
 }
 
 func truth(b bool) float64 {
@@ -139,7 +135,7 @@ func (s *state) collectPlain(out chan<- prometheus.Metric) {
 	total("zue_cold_read_seconds_total", "Time for which these reads waited for the disk.", s.Log.LoadTime.Seconds())
 	total("zue_damaged_reads_total", "Reads that found damage.", float64(s.Log.Corruptions))
 	total("zue_repaired_entries_total", "Damaged entries that were replaced with the copies of other nodes.", float64(s.Log.Repaired))
-	total("zue_refused_batches_total", "Batches that were refused because of their contents. The log has the reasons.", float64(s.refused))
+	total("zue_refused_batches_total", "Batches that were refused because of their contents. The log has the reasons.", float64(s.RefusedBatches))
 	total("zue_sent_bytes_total", "Bytes of all answers to clients.", float64(s.sentBytes))
 	total("zue_sent_records_total", "Records in all answers to clients.", float64(s.SentRecords))
 	gauge("zue_request_memory_bytes", "Memory for large requests and answers. When the limit is reached, they wait.", float64(s.requests))
@@ -170,7 +166,7 @@ func (s *state) collectPlain(out chan<- prometheus.Metric) {
 	gauge("zue_partitions", "Partitions of all topics.", float64(s.Topics.Partitions))
 	gauge("zue_partitions_limit", "Limit of the partitions of all topics.", float64(s.Topics.MaxPartitions))
 	gauge("zue_format_level", "Format level of the cluster.", float64(s.FormatLevel))
-	gauge("zue_is_leader", "1 if this server leads.", truth(s.Role == wire.RoleLeader || s.Role == wire.RoleAlone))
+	gauge("zue_is_leader", "1 if this server leads.", truth(s.Role == api.RoleLeader || s.Role == api.RoleAlone))
 	gauge("zue_has_leader", "1 if this server knows which node leads.", truth(s.Cluster.Leader != 0))
 	total("zue_failed_repairs_total", "Repairs that this node has given up, until it finds the damage again.", float64(s.Cluster.FailedRepairs))
 	gauge("zue_damaged_places", "Damaged places in the log that are not repaired yet.", float64(s.Cluster.Damaged))
@@ -240,16 +236,8 @@ func (stateCollector) Describe(chan<- *prometheus.Desc) {}
 
 // state returns the present state of the server.
 func (s *Server) state(showIDs bool) *state {
-	b, system := s.o.Broker, s.o.Broker.System()
-	st := &state{Usage: b.Usage(), limits: b.Limits, sentBytes: s.o.SentBytes(), lags: s.o.Groups.Lags(), busiest: system.Busiest(metricTopics)}
-	st.Status, _ = system.Status() // only a missing right makes it fail
-	st.showIDs = showIDs
-	st.sizes = map[string]uint64{}
-	for _, l := range st.busiest {
-		_, st.sizes[l.Name] = system.Stored(l.Name)
-	}
-	st.refused = b.RefusedBatches()
-	st.requests, _ = b.Limits.Requests.Usage()
+	st := &state{Usage: s.o.Monitor.Usage(metricTopics), limits: s.o.Limits, sentBytes: s.o.SentBytes(), lags: s.o.Groups.Lags(), showIDs: showIDs}
+	st.requests, _ = s.o.Limits.Requests.Usage()
 	st.groups = s.o.Groups.CountGroups()
 	st.letters = coordinator.LargestCounts(s.o.Groups.UnwrittenLetters())
 	st.dropped = coordinator.LargestCounts(s.o.Groups.DroppedJobs())
@@ -328,9 +316,9 @@ func (c stateCollector) Collect(out chan<- prometheus.Metric) {
 			send(nodeConnected, prometheus.GaugeValue, truth(n.Connected), strconv.Itoa(int(n.Node)))
 		}
 	}
-	for _, l := range s.busiest {
+	for _, l := range s.Busiest {
 		send(topicRecords, prometheus.CounterValue, float64(l.Records), l.Name)
-		send(topicSize, prometheus.GaugeValue, float64(s.sizes[l.Name]), l.Name)
+		send(topicSize, prometheus.GaugeValue, float64(s.Sizes[l.Name]), l.Name)
 		send(topicBytes, prometheus.CounterValue, float64(l.Bytes), l.Name)
 	}
 }

@@ -147,7 +147,7 @@ func (r route) addParameters(members map[string]json.RawMessage, request *http.R
 		text := request.PathValue(name)
 		if alias := r.alias(name); alias != "" && query.Has(alias) {
 			if text != "-" {
-				return fault.New(contradiction, "both the path and the query name a %s: write - in the path", name)
+				return fault.New(fault.Contradiction, "both the path and the query name a %s: write - in the path", name)
 			}
 			text = query.Get(alias)
 			query.Del(alias)

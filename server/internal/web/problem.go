@@ -41,7 +41,6 @@ const (
 	unknownPath         fault.Kind = "unknown path"
 	unknownMethod       fault.Kind = "unknown method"
 	unsupportedEncoding fault.Kind = "unsupported encoding"
-	contradiction       fault.Kind = "contradicting parameters"
 )
 
 // problemType is a type of problem, and the kinds of faults that have it.
@@ -72,7 +71,7 @@ var problemTypes = []problemType{
 	{"unsupported-encoding", http.StatusUnsupportedMediaType, "The body is not uncompressed UTF-8", []fault.Kind{unsupportedEncoding}},
 	{"refused", http.StatusUnprocessableEntity, "The request is well-formed, but breaks a rule", []fault.Kind{
 		fault.InvalidRecord, fault.NoKey, fault.InvalidTimestamp, fault.InvalidTopic, fault.InvalidPartitions, fault.InvalidSetting, fault.InvalidGroup,
-		fault.InvalidAcknowledgement, fault.Importing, fault.InvalidUser, fault.ChangeRefused, contradiction,
+		fault.InvalidAcknowledgement, fault.Importing, fault.InvalidUser, fault.ChangeRefused, fault.Contradiction,
 	}},
 	{"unavailable", http.StatusServiceUnavailable, "The node cannot do this now", []fault.Kind{
 		fault.NotLeader, fault.NotEnoughReplicas, fault.Overloaded, fault.SearchTooLong, fault.NotCoordinator, fault.CoordinatorUnavailable, fault.GroupFull,

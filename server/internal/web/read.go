@@ -135,11 +135,11 @@ func (r *read) checkParameters() error {
 	}
 	switch {
 	case positions > 1:
-		return fault.New(contradiction, "offset, since and from each say where the read begins: give only one of them")
+		return fault.New(fault.Contradiction, "offset, since and from each say where the read begins: give only one of them")
 	case r.wantsStream() && r.Order == "newest":
-		return fault.New(contradiction, "order=newest: a stream only reads forwards; use from=end to get only new records")
+		return fault.New(fault.Contradiction, "order=newest: a stream only reads forwards; use from=end to get only new records")
 	case r.wantsStream() && r.request.URL.Query().Has("limit"):
-		return fault.New(contradiction, "limit=%d: a stream cannot have a limit; close it when you have enough records", r.Limit)
+		return fault.New(fault.Contradiction, "limit=%d: a stream cannot have a limit; close it when you have enough records", r.Limit)
 	}
 	return nil
 }

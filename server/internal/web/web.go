@@ -20,7 +20,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/net/transport"
+	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/conn"
 	"github.com/zue-log/zue/server/internal/coordinator"
@@ -50,9 +52,26 @@ const (
 //go:embed page
 var page embed.FS
 
-// Options configure a [Server]. The first four fields are required.
+// Monitor reports on the node as a whole. Unlike a [broker.Caller], it checks no permissions, and it cannot reach records.
+type Monitor interface {
+	Health(ready bool) []broker.Check
+	Usage(busiestTopics int) broker.Usage
+}
+
+// Addresses knows how this node and the other nodes are reached.
+type Addresses interface {
+	Own() transport.Announcement
+	Reach(node uint16) string
+}
+
+// Options configure a [Server]. The fields up to Metrics are required.
 type Options struct {
-	Broker *broker.Broker
+	Access    broker.Access
+	Monitor   Monitor
+	Addresses Addresses
+	Users     *auth.Store
+	Keys      *auth.Keyring
+	Limits    *limit.Limits
 	// Operations become routes of the API.
 	Operations []*broker.Operation
 	Groups     *coordinator.Coordinator
@@ -84,7 +103,7 @@ type Server struct {
 // New returns a server that waits for connections: see [Server.Protocol]. The caller must close it.
 func New(o Options) *Server {
 	s := &Server{
-		o: o, routes: http.NewServeMux(), working: limit.NewQuota(maxWorking, &o.Broker.Limits.Reached.Busy), running: limit.NewGate(maxRunning),
+		o: o, routes: http.NewServeMux(), working: limit.NewQuota(maxWorking, &o.Limits.Reached.Busy), running: limit.NewGate(maxRunning),
 		asking: make(chan struct{}, maxAsking),
 	}
 	s.addRoutes()
@@ -142,15 +161,15 @@ func (s *Server) answer(x *session) {
 	if x.failure != nil {
 		return
 	}
-	api, debug := strings.HasPrefix(path, apiPrefix), strings.HasPrefix(path, debugPrefix)
+	inAPI, debug := strings.HasPrefix(path, apiPrefix), strings.HasPrefix(path, debugPrefix)
 	showsState := path == statusPath || path == nodePath || path == metricsPath
-	if api || debug || showsState {
+	if inAPI || debug || showsState {
 		x.failure = x.checkOrigin()
 	}
 	if x.failure != nil || x.answerPreflight() {
 		return
 	}
-	if x.failure = x.admit(api, debug); x.failure != nil {
+	if x.failure = x.admit(inAPI, debug); x.failure != nil {
 		return
 	}
 	s.routes.ServeHTTP(&x.out, r)
@@ -164,8 +183,8 @@ func (s *Server) answer(x *session) {
 }
 
 // admit logs in, and reads the body.
-func (x *session) admit(api, debug bool) error {
-	if api && x.Extra() {
+func (x *session) admit(inAPI, debug bool) error {
+	if inAPI && x.Extra() {
 		return x.RefuseExtra()
 	}
 	if err := x.logIn(); err != nil {
@@ -188,7 +207,7 @@ func (s *Server) metrics() http.HandlerFunc {
 	}
 	withIDs, withoutIDs := handler(true), handler(false)
 	return s.shared(func(x *session) {
-		if x.caller.MayUseTransactionalID(wire.RightDescribe, "") { // only the pattern * matches the empty id
+		if x.caller.MayUseTransactionalID(api.RightDescribe, "") { // only the pattern * matches the empty id
 			withIDs.ServeHTTP(&x.out, x.request)
 		} else {
 			withoutIDs.ServeHTTP(&x.out, x.request)

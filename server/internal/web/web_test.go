@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/internal/program"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/limit"
@@ -21,16 +21,16 @@ import (
 )
 
 func TestWarnings(t *testing.T) {
-	for want, st := range map[string]wire.Status{
-		"node 1 refuses appends (input/output error)": {Failed: "input/output error", Cluster: &wire.ClusterStatus{}},
-		"node 1: the disk has only 3 B of 100 B left": {Host: wire.HostStatus{FreeBytes: 3, DiskBytes: 100}, Cluster: &wire.ClusterStatus{}},
+	for want, st := range map[string]api.Status{
+		"node 1 refuses appends (input/output error)": {Failed: "input/output error", Cluster: &api.ClusterStatus{}},
+		"node 1: the disk has only 3 B of 100 B left": {Host: api.HostStatus{FreeBytes: 3, DiskBytes: 100}, Cluster: &api.ClusterStatus{}},
 		`transaction "a" has been open`: {
-			Transactions: wire.TransactionsStatus{Oldest: &wire.OpenTransaction{ID: "a", AgeSeconds: 900}}, Cluster: &wire.ClusterStatus{},
+			Transactions: api.TransactionsStatus{Oldest: &api.OpenTransaction{ID: "a", AgeSeconds: 900}}, Cluster: &api.ClusterStatus{},
 		},
-		"node 2 lacks": {Cluster: &wire.ClusterStatus{Replicas: []wire.ReplicaStatus{{Node: 2}}}},
+		"node 2 lacks": {Cluster: &api.ClusterStatus{Replicas: []api.ReplicaStatus{{Node: 2}}}},
 	} {
-		st.Role = wire.RoleLeader
-		c := cluster{Nodes: []node{{Node: 1, Status: &st}, {Node: 2, Status: &wire.Status{Cluster: &wire.ClusterStatus{}}}}}
+		st.Role = api.RoleLeader
+		c := cluster{Nodes: []node{{Node: 1, Status: &st}, {Node: 2, Status: &api.Status{Cluster: &api.ClusterStatus{}}}}}
 		c.judge()
 		require.Len(t, c.Warnings, 1, want)
 		require.Contains(t, c.Warnings[0], want)
@@ -39,10 +39,11 @@ func TestWarnings(t *testing.T) {
 
 func TestMetrics(t *testing.T) {
 	lag := uint64(7)
-	st := state{limits: limit.New(limit.Plan{}), Status: wire.Status{Role: "leader", Host: wire.HostStatus{FreeBytes: 5 << 30}, Cluster: &wire.ClusterStatus{
-		Node: 1, Leader: 1, Nodes: []wire.NodeStatus{{Node: 1}, {Node: 2, Connected: true}},
-		Replicas: []wire.ReplicaStatus{{Node: 2, Lag: &lag, InSync: true, LastContactMillis: 1500}, {Node: 3}},
-	}}}
+	st := state{limits: limit.New(limit.Plan{})}
+	st.Status = api.Status{Role: "leader", Host: api.HostStatus{FreeBytes: 5 << 30}, Cluster: &api.ClusterStatus{
+		Node: 1, Leader: 1, Nodes: []api.NodeStatus{{Node: 1}, {Node: 2, Connected: true}},
+		Replicas: []api.ReplicaStatus{{Node: 2, Lag: &lag, InSync: true, LastContactMillis: 1500}, {Node: 3}},
+	}}
 	st.lags = []coordinator.Lag{{Group: "billing", Topic: "orders", Members: 2, Lag: 7, Partitions: []coordinator.PartitionLag{{Partition: 3, Lag: 7}}}}
 	m := NewMetrics("1.2.3")
 	m.registry.MustRegister(stateCollector(func() *state { return &st }))
@@ -74,7 +75,7 @@ func TestMetricsNameOnlyLongTransactions(t *testing.T) {
 		want    string
 	}{{899, true, ""}, {900, true, "a"}, {900, false, ""}} {
 		st := state{showIDs: c.showIDs}
-		st.Transactions.Oldest = &wire.OpenTransaction{ID: "a", AgeSeconds: c.age}
+		st.Transactions.Oldest = &api.OpenTransaction{ID: "a", AgeSeconds: c.age}
 		age, id := st.oldestTransaction()
 		require.Equal(t, c.age, age)
 		require.Equal(t, c.want, id)

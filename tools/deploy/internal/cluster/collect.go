@@ -14,7 +14,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 )
 
 const (
@@ -84,7 +84,7 @@ func (n *node) get(ctx context.Context, page string) (string, error) {
 	request.Host = "localhost" // the node may not know its own name
 	if all := secrets(n.has.secret); n.has.tls != tlsOff && len(all) > 0 {
 		request.URL.Scheme = "https"
-		request.SetBasicAuth(wire.KeyUser(all[0]), all[0])
+		request.SetBasicAuth(api.KeyUser(all[0]), all[0])
 	}
 	client := &http.Client{Timeout: requestTimeout, Transport: &http.Transport{
 		DialContext: n.machine.DialContext, DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: pool(n.has.ca)},

@@ -15,7 +15,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 )
 
 // Modes of TLS.
@@ -194,7 +194,7 @@ func (c *Cluster) waitLoaded(ctx context.Context, nodes []*node) error {
 func (v *view) unloaded(n *node) string {
 	var names []string
 	for _, secret := range secrets(n.has.secret) {
-		names = append(names, wire.KeyUser(secret))
+		names = append(names, api.KeyUser(secret))
 	}
 	for _, one := range v.Nodes {
 		switch st := one.Status; {

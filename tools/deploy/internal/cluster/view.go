@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/internal/health"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/tools/deploy/internal/machine"
 )
 
@@ -80,10 +80,10 @@ func parseView(out string, err error) (*view, error) {
 		return nil, err
 	}
 	var printed struct {
-		wire.Status // a single server prints only its own status
-		Nodes       []struct {
+		api.Status // a single server prints only its own status
+		Nodes      []struct {
 			Node   uint16
-			Status *wire.Status // nil if the node does not answer
+			Status *api.Status // nil if the node does not answer
 			Error  string
 		}
 	}
@@ -106,7 +106,7 @@ func parseView(out string, err error) (*view, error) {
 
 // founded reports whether a node is or was a member of a cluster.
 func (v *view) founded() bool {
-	return slices.ContainsFunc(v.Nodes, func(n health.Node) bool { return n.Status != nil && n.Status.Role != wire.RoleWaiting })
+	return slices.ContainsFunc(v.Nodes, func(n health.Node) bool { return n.Status != nil && n.Status.Role != api.RoleWaiting })
 }
 
 // waitReady waits until the cluster accepts appends and these nodes are in sync.
@@ -115,7 +115,7 @@ func (c *Cluster) waitReady(ctx context.Context, nodes []*node) error {
 	for _, n := range nodes {
 		ids = append(ids, uint16(n.ID))
 	}
-	var leader *wire.Status
+	var leader *api.Status
 	err := c.wait(ctx, "the cluster is not ready", func() (string, error) {
 		v, err := c.look(ctx)
 		if err != nil {
@@ -127,7 +127,7 @@ func (c *Cluster) waitReady(ctx context.Context, nodes []*node) error {
 	if err != nil {
 		return err
 	}
-	if leader.Role == wire.RoleAlone {
+	if leader.Role == api.RoleAlone {
 		c.event(nil, "ready", "the server accepts appends")
 	} else {
 		c.event(nil, "ready", "the cluster accepts appends: node %d leads, %s", leader.Cluster.Node, health.VotersInSync(leader.Cluster.InSync, len(leader.Cluster.Voters)))

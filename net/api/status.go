@@ -1,8 +1,6 @@
-package wire
+package api
 
-import "encoding/json"
-
-// Status is the state of a server, its log and its cluster: the JSON of a [StatusResponse]. Later versions may add
+// Status is the state of a server, its log and its cluster: the result of [GetStatus]. Later versions may add
 // fields, but not change existing ones.
 type Status struct {
 	// Role is "standalone" for the only node of a cluster, such as a single server. Otherwise, it is "leader",
@@ -23,7 +21,7 @@ type Status struct {
 	// FirstOffset is the first offset in the log. CommittedOffset is the end offset for readers. EndOffset is the
 	// offset that the next record will get. In a cluster, records between the last two are not committed yet.
 	FirstOffset uint64 `json:"first_offset"`
-	// FirstChainOffset is the first offset that a [ChainRequest] can ask for. Entries before it may have been removed.
+	// FirstChainOffset is the first offset that [GetChain] can ask for. Entries before it may have been removed.
 	FirstChainOffset uint64 `json:"first_chain_offset"`
 	CommittedOffset  uint64 `json:"committed_offset"`
 	EndOffset        uint64 `json:"end_offset"`
@@ -347,13 +345,4 @@ type ReplicaStatus struct {
 	First     uint64 `json:"first_offset"`
 	Committed uint64 `json:"committed_offset"`
 	End       uint64 `json:"end_offset"`
-}
-
-// Response returns the response that has s.
-func (s Status) Response() StatusResponse {
-	b, err := json.Marshal(s)
-	if err != nil {
-		b = []byte("{}") // cannot happen: all fields can be encoded
-	}
-	return StatusResponse{JSON: b}
 }

@@ -1,0 +1,101 @@
+package api
+
+import "github.com/zue-log/zue/net/wire"
+
+// The changes of topics need the permission admin on the topic, or the matching ACL. The first three are short forms of [ChangeTopics].
+var (
+	AddTopic = Op[NewTopic, None]{
+		Name: "topic.create", HTTP: "POST /v1/topics", Creates: "/v1/topics/{name}", OnLeader: true, Summary: "Create a topic",
+	}
+	UpdateTopic = Op[TopicUpdate, None]{
+		Name: "topic.alter", HTTP: "PATCH /v1/topics/{topic}", OnLeader: true, Summary: "Add partitions to a topic, or change its settings",
+	}
+	RemoveTopic = Op[TopicName, None]{
+		Name: "topic.delete", HTTP: "DELETE /v1/topics/{topic}", OnLeader: true, Summary: "Delete a topic with its records",
+	}
+	ChangeTopics = Op[TopicChanges, RefusedChanges]{
+		Name: "topic.change", HTTP: "POST /v1/topic-changes", OnLeader: true, Summary: "Create, change or delete many topics at one instant",
+	}
+	TrimPartition = Op[Trim, Trimmed]{
+		Name: "topic.trim", HTTP: "POST /v1/topics/{topic}/trim", OnLeader: true, Summary: "Remove the records of a partition before an offset",
+	}
+)
+
+// MaxTopics is the maximum number of changes in [TopicChanges], and of names in a [TopicLookup].
+const MaxTopics = 10_000
+
+// MaxTopicName is the maximum length of a name in a [TopicChange]. Topics have shorter names, so the server refuses such a change.
+const MaxTopicName = 1000
+
+// NewTopic is the argument of [AddTopic].
+type NewTopic struct {
+	Name       string             `json:"name" pattern:"^[a-zA-Z0-9._-]{1,249}$" patternDescription:"up to 249 letters, digits, dots, _ and -"`
+	Partitions uint32             `json:"partitions,omitempty" minimum:"1" maximum:"10000" default:"1"`
+	Settings   map[string]*string `json:"settings,omitempty" maxProperties:"64" doc:"Kafka's names, such as retention.ms. null is the default."`
+}
+
+// TopicUpdate is the argument of [UpdateTopic].
+type TopicUpdate struct {
+	TopicName
+	Partitions uint32             `json:"partitions,omitempty" minimum:"1" maximum:"10000" doc:"The number that the topic will have."`
+	Settings   map[string]*string `json:"settings,omitempty" maxProperties:"64" doc:"Kafka's names, such as retention.ms. null is the default."`
+}
+
+// TopicChanges is the argument of [ChangeTopics]. A missing permission refuses the whole request. Otherwise each change succeeds
+// or fails independently of the others.
+type TopicChanges struct {
+	Changes []TopicChange `json:"changes" nullable:"false" minItems:"1" maxItems:"10000" doc:"At most one for each topic."`
+}
+
+// TopicChange is a change of one topic.
+type TopicChange struct {
+	Op         TopicOp         `json:"op" enum:"create,delete,grow,alter"`
+	Name       string          `json:"name" maxLength:"1000"`
+	Partitions uint32          `json:"partitions,omitempty" nullable:"true" doc:"For create and grow: the number that the topic will have."`
+	Settings   []SettingChange `json:"settings,omitempty" maxItems:"64" doc:"For create and alter. Other settings keep their values."`
+	Import     bool            `json:"import,omitempty" nullable:"true" doc:"Makes create begin an import, alter finish it, and delete abort it. It needs an administrator."`
+	Source     string          `json:"source,omitempty" nullable:"true" maxLength:"100" doc:"Names the original of a new import, in printable ASCII without spaces."`
+	First      uint32          `json:"first,omitempty" nullable:"true" doc:"To finish an import: the number of the first partition, so that a topic that was created again is not finished by mistake."`
+}
+
+// SettingChange is a change of one setting of a topic.
+type SettingChange struct {
+	Name  string `json:"name" maxLength:"100" doc:"Kafka's name, such as retention.ms."`
+	Value string `json:"value" maxLength:"100" doc:"The empty value is the server's default."`
+}
+
+// TopicOp says what a [TopicChange] does.
+type TopicOp string
+
+// The kinds of changes.
+const (
+	CreateTopic TopicOp = "create"
+	DeleteTopic TopicOp = "delete"
+	GrowTopic   TopicOp = "grow"  // adds partitions
+	AlterTopic  TopicOp = "alter" // changes settings
+)
+
+// RefusedChanges is the result of [ChangeTopics].
+type RefusedChanges struct {
+	Refused []RefusedChange `json:"refused" doc:"All other changes were made."`
+}
+
+// RefusedChange says why a [TopicChange] was not made.
+type RefusedChange struct {
+	Index   int       `json:"index" doc:"The position in changes."`
+	Code    wire.Code `json:"code" doc:"An error code of Zue's protocol, such as topic_exists."`
+	Message string    `json:"message"`
+}
+
+// Trim is the argument of [TrimPartition].
+type Trim struct {
+	TopicName
+	Partition int32   `json:"partition" minimum:"0"`
+	Before    uint64  `json:"before" doc:"At most the end offset."`
+	Number    *uint32 `json:"number,omitempty" doc:"The number that the partition must have, so that a topic that was created again is not trimmed by mistake."`
+}
+
+// Trimmed is the result of [TrimPartition].
+type Trimmed struct {
+	Start uint64 `json:"start" doc:"The log start offset. It is above before if more records had been removed already."`
+}

@@ -1,0 +1,123 @@
+package api
+
+// The operations that describe topics need the permission describe, and leave out the settings unless the user may see them.
+var (
+	ListTopics    = Op[TopicQuery, TopicList]{Name: "topic.list", HTTP: "GET /v1/topics", Summary: "List the topics that the user may describe"}
+	DescribeTopic = Op[TopicName, TopicDetails]{Name: "topic.describe", HTTP: "GET /v1/topics/{topic}", Summary: "Describe a topic"}
+	LookUpTopics  = Op[TopicLookup, FoundTopics]{
+		Name: "topic.lookup", HTTP: "GET /v1/partitions", Summary: "Get the partitions of many topics, with the numbers that Zue's protocol uses",
+	}
+)
+
+// Listing selects a page of a list.
+type Listing struct {
+	Search     string `json:"search,omitempty" maxLength:"1024" doc:"Only names that contain this text, in any case."`
+	Descending bool   `json:"descending,omitempty"`
+	Skip       int    `json:"skip,omitempty" minimum:"0" maximum:"1000000"`
+	Limit      int    `json:"limit,omitempty" minimum:"1" maximum:"1000" default:"100"`
+}
+
+// TopicQuery is the argument of [ListTopics].
+type TopicQuery struct {
+	Listing
+	Sort string `json:"sort,omitempty" enum:"name,partitions,records,bytes,rate" default:"name"`
+}
+
+// TopicName names a topic.
+type TopicName struct {
+	Topic string `json:"topic" pattern:"^[a-zA-Z0-9._-]{1,249}$" patternDescription:"up to 249 letters, digits, dots, _ and -" example:"default"`
+}
+
+// TopicUsage says how much a topic has and gets.
+type TopicUsage struct {
+	Name             string   `json:"name"`
+	Records          uint64   `json:"records" doc:"The number of offsets from the start to the stable end, in all partitions."`
+	Bytes            uint64   `json:"bytes" doc:"About the size of these records."`
+	RecordsPerSecond *float64 `json:"records_per_second" doc:"During the last 5 to 10 s. null if 1,000 other topics are busier."`
+	BytesPerSecond   *float64 `json:"bytes_per_second"`
+	Importing        bool     `json:"importing,omitempty" doc:"The topic is being imported, and refuses appends."`
+}
+
+// TopicList is a page of topics.
+type TopicList struct {
+	Count     int            `json:"count" doc:"Number of all matching topics."`
+	Topics    []TopicSummary `json:"topics"`
+	MayCreate bool           `json:"may_create" doc:"The user may create topics, at least with certain names."`
+}
+
+// TopicSummary describes a topic in a list.
+type TopicSummary struct {
+	TopicUsage
+	Partitions int `json:"partitions"`
+}
+
+// TopicDetails is the result of [DescribeTopic].
+type TopicDetails struct {
+	TopicUsage
+	Partitions []PartitionDetails `json:"partitions"`
+	Settings   []SettingDetails   `json:"settings" doc:"Empty if the user may not see them."`
+	May        TopicRights        `json:"may"`
+}
+
+// PartitionDetails describes a partition in [TopicDetails].
+type PartitionDetails struct {
+	Partition int    `json:"partition"`
+	Start     uint64 `json:"start"`
+	End       uint64 `json:"end" doc:"The offset of the next record, and so the next expected_offset."`
+	StableEnd uint64 `json:"stable_end" doc:"Reads stop here, at the first record of an open transaction."`
+	Bytes     uint64 `json:"bytes"`
+	Tiered    uint64 `json:"tiered_bytes,omitempty" doc:"The part of bytes that is in the bucket, and takes no disk space."`
+}
+
+// TopicRights says what the user may do with a topic.
+type TopicRights struct {
+	Read   bool `json:"read"`
+	Write  bool `json:"write"`
+	Alter  bool `json:"alter"`
+	Delete bool `json:"delete"`
+}
+
+// SettingDetails describes a setting in [TopicDetails].
+type SettingDetails struct {
+	Setting
+	Default string `json:"default"`
+}
+
+// TopicLookup is the argument of [LookUpTopics].
+type TopicLookup struct {
+	Names []string `json:"names,omitempty" maxItems:"10000" maxLength:"1000" doc:"By default, all topics in the order of their names."`
+	After string   `json:"after,omitempty" maxLength:"1000" doc:"Instead of names: only topics with a greater name."`
+	Usage bool     `json:"usage,omitempty" doc:"Add the settings and imports of the topics, and the offsets and sizes of the partitions."`
+}
+
+// FoundTopics is the result of [LookUpTopics].
+type FoundTopics struct {
+	More   bool    `json:"more" doc:"Further topics did not fit. Ask again with the remaining names, or with the last name as after."`
+	Topics []Topic `json:"topics"`
+}
+
+// Topic is a topic in [FoundTopics].
+type Topic struct {
+	Name       string           `json:"name"`
+	Partitions []TopicPartition `json:"partitions,omitempty" doc:"Missing if the topic does not exist."`
+	Settings   []Setting        `json:"settings,omitempty" doc:"The topic's own settings, and the defaults that have an effect."`
+	Source     string           `json:"source,omitempty" doc:"From where the topic is or was imported."`
+	Importing  bool             `json:"importing,omitempty"`
+}
+
+// Setting is a setting of a topic.
+type Setting struct {
+	Name  string `json:"name"` // Kafka's name, such as "retention.ms"
+	Value string `json:"value"`
+	Own   bool   `json:"own" doc:"The topic has set it."`
+}
+
+// TopicPartition is a partition of a [Topic]. Its JSON omits zeros, because a topic can have 10,000 partitions.
+type TopicPartition struct {
+	Number      uint32 `json:"number" doc:"Identifies the partition in Zue's protocol, and is never used again."`
+	First       uint64 `json:"start,omitempty"`
+	End         uint64 `json:"stable_end,omitempty"`
+	Withheld    uint64 `json:"withheld,omitempty" doc:"The number of offsets from stable_end on, which an open transaction holds back."`
+	Bytes       uint64 `json:"bytes,omitempty"`
+	TieredBytes uint64 `json:"tiered_bytes,omitempty" doc:"The part of bytes that is only in the bucket."`
+}

@@ -1,0 +1,147 @@
+package broker
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/server/internal/fault"
+)
+
+func (b *Broker) handleTopicChanges() {
+	Handle(b, api.AddTopic, addTopic)
+	Handle(b, api.UpdateTopic, updateTopic)
+	Handle(b, api.RemoveTopic, removeTopic)
+	Handle(b, api.ChangeTopics, changeTopics)
+	Handle(b, api.TrimPartition, trimPartition)
+	Handle(b, commitTopics, (*Caller).commitTopics)
+}
+
+func addTopic(c *Caller, in api.NewTopic) (api.None, error) {
+	own := slices.DeleteFunc(settingChanges(in.Settings), func(s SettingChange) bool { return s.Op == UnsetSetting })
+	return api.None{}, c.changeTopic(Change{Op: api.CreateTopic, Name: in.Name, Partitions: in.Partitions, Settings: own}, false)
+}
+
+// settingChanges returns a change for each value. nil stands for the default.
+func settingChanges(values map[string]*string) (changes []SettingChange) {
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		change := SettingChange{Name: name, Op: UnsetSetting}
+		if value := values[name]; value != nil {
+			change.Op, change.Value = SetSetting, *value
+		}
+		changes = append(changes, change)
+	}
+	return changes
+}
+
+// updateTopic checks both changes before it makes one, because they cannot share an entry.
+func updateTopic(c *Caller, in api.TopicUpdate) (done api.None, err error) {
+	t, err := c.FindTopic(in.Topic)
+	if err != nil {
+		return done, err
+	}
+	var changes []Change
+	if n := in.Partitions; n != 0 && int(n) != len(t.Partitions) {
+		changes = append(changes, Change{Op: api.GrowTopic, Name: t.Name, Partitions: n})
+	}
+	if len(in.Settings) > 0 {
+		changes = append(changes, Change{Op: api.AlterTopic, Name: t.Name, Settings: settingChanges(in.Settings)})
+	}
+	for _, change := range changes {
+		if err := c.changeTopic(change, true); err != nil {
+			return done, err
+		}
+	}
+	for i, change := range changes {
+		if err := c.changeTopic(change, false); err != nil && i > 0 {
+			return done, fault.New(fault.QuorumFailed, "the partitions were added, but the change of the settings has failed: %w", err)
+		} else if err != nil {
+			return done, err
+		}
+	}
+	return done, nil
+}
+
+func removeTopic(c *Caller, in api.TopicName) (api.None, error) {
+	return api.None{}, c.changeTopic(Change{Op: api.DeleteTopic, Name: in.Topic}, false)
+}
+
+// changeTopic makes or checks one change of a topic.
+func (c *Caller) changeTopic(change Change, dryRun bool) error {
+	changes := []Change{change}
+	err := c.ChangeTopics(changes, dryRun)
+	return cmp.Or(err, changes[0].Err)
+}
+
+func changeTopics(c *Caller, in api.TopicChanges) (out api.RefusedChanges, err error) {
+	if err := c.Meter.Take(len(in.Changes) * 2 * fault.MaxMessage); err != nil { // for the refusals, and for their JSON
+		return out, err
+	}
+	changes := make([]Change, len(in.Changes))
+	for i := range changes {
+		changes[i] = changeOf(&in.Changes[i])
+		if err := cmp.Or(checkMembers(&in.Changes[i]), c.CheckTopicChange(&changes[i])); err != nil {
+			return out, err
+		}
+	}
+	if err := c.ChangeTopics(changes, false); err != nil {
+		return out, err
+	}
+	out.Refused = []api.RefusedChange{}
+	for i := range changes {
+		if err := changes[i].Err; err != nil {
+			f := fault.Of(err)
+			out.Refused = append(out.Refused, api.RefusedChange{Index: i, Code: f.Kind.Code(), Message: f.Message})
+		}
+	}
+	return out, nil
+}
+
+// checkMembers refuses a change with a member that its kind would ignore.
+func checkMembers(ch *api.TopicChange) error {
+	var member string
+	switch {
+	case ch.Import && ch.Op == api.GrowTopic:
+		member = "import"
+	case ch.Partitions != 0 && (ch.Op == api.DeleteTopic || ch.Op == api.AlterTopic):
+		member = "partitions"
+	case len(ch.Settings) > 0 && (ch.Op == api.DeleteTopic || ch.Op == api.GrowTopic):
+		member = "settings"
+	case ch.Source != "" && (!ch.Import || ch.Op != api.CreateTopic):
+		member = "source"
+	case ch.First != 0 && (!ch.Import || ch.Op != api.AlterTopic):
+		member = "first"
+	default:
+		return nil
+	}
+	return fault.New(fault.Contradiction, "%s topic %.250q: this change cannot have the member %s", ch.Op, ch.Name, member)
+}
+
+func changeOf(in *api.TopicChange) Change {
+	change := Change{Op: in.Op, Name: in.Name, Partitions: in.Partitions, Import: in.Import, Source: in.Source, First: in.First}
+	for _, s := range in.Settings {
+		setting := SettingChange{Name: s.Name, Value: s.Value}
+		if s.Value == "" {
+			setting.Op = UnsetSetting
+		}
+		change.Settings = append(change.Settings, setting)
+	}
+	return change
+}
+
+func trimPartition(c *Caller, in api.Trim) (api.Trimmed, error) {
+	t := Trim{Partition: Named(in.Topic, in.Partition), Before: in.Before}
+	if _, err := c.Barrier(leaderlessAfter); err != nil { // on a new leader, the name could still mean a deleted topic
+		return api.Trimmed{}, err
+	}
+	number, err := c.Resolve(api.RightDelete, &t.Partition)
+	if err != nil {
+		return api.Trimmed{}, err
+	}
+	if in.Number != nil && *in.Number != number {
+		return api.Trimmed{}, fault.New(fault.UnknownTopic, "topic %q was deleted and created again: look it up again", in.Topic)
+	}
+	c.Trim(&t)
+	return api.Trimmed{Start: t.Start}, t.Err
+}

@@ -1,0 +1,251 @@
+package broker
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/server/internal/fault"
+)
+
+const (
+	// ratedTopics is the number of busiest topics whose rates are known.
+	ratedTopics = 1000
+	// Approximate memory, in bytes, for a topic while a list is sorted, and for a topic or a partition in an answer.
+	sortedMemory = 200
+	shownMemory  = 600
+
+	// topicsBytes is the memory, in bytes, at which the result of a lookup ends. A topic with many partitions can need more.
+	topicsBytes = 2 << 20
+	// maxFoundTopics is the maximum number of topics in the response to a request without names.
+	maxFoundTopics = 1000
+	// Approximate memory, in bytes, for a topic in a list, for a topic in a response, for each of its partitions, and for all
+	// of its settings.
+	foundMemory     = 320
+	topicMemory     = 100
+	partitionMemory = 80
+	settingsMemory  = 3000
+	// usageMemory is for the offsets and sizes of a partition, as JSON and in the frame.
+	usageMemory = 200
+)
+
+func (b *Broker) handleTopicReads() {
+	Handle(b, api.ListTopics, listTopics)
+	Handle(b, api.DescribeTopic, describeTopic)
+	Handle(b, api.LookUpTopics, lookUpTopics)
+}
+
+// rates has the loads of the busiest topics.
+type rates struct {
+	busy   map[string]*Load
+	others *Load // the load of each other topic; nil if it is unknown
+}
+
+func newRates(c *Caller) rates {
+	r, loads := rates{map[string]*Load{}, new(Load)}, c.Busiest(ratedTopics)
+	for i := range loads {
+		r.busy[loads[i].Name] = &loads[i]
+	}
+	if len(loads) >= ratedTopics-1 && loads[len(loads)-1].BytesPerSecond > 0 { // Busiest leaves out the topic of the users
+		r.others = nil
+	}
+	return r
+}
+
+func (r rates) usage(c *Caller, topic string) api.TopicUsage {
+	u := api.TopicUsage{Name: topic}
+	u.Records, u.Bytes = c.Stored(topic)
+	_, u.Importing = c.ImportSource(topic)
+	if l := cmp.Or(r.busy[topic], r.others); l != nil {
+		u.RecordsPerSecond, u.BytesPerSecond = &l.RecordsPerSecond, &l.BytesPerSecond
+	}
+	return u
+}
+
+// compareTopics orders topics by the key of the query, and then by their names.
+func compareTopics(q *api.TopicQuery, a, b api.TopicSummary) (order int) {
+	switch q.Sort {
+	case "name":
+		order = cmp.Compare(a.Name, b.Name)
+	case "partitions":
+		order = cmp.Compare(a.Partitions, b.Partitions)
+	case "records":
+		order = cmp.Compare(a.Records, b.Records)
+	case "bytes":
+		order = cmp.Compare(a.Bytes, b.Bytes)
+	case "rate":
+		var unknown float64
+		order = cmp.Compare(*cmp.Or(a.RecordsPerSecond, &unknown), *cmp.Or(b.RecordsPerSecond, &unknown))
+	}
+	if q.Descending {
+		order = -order
+	}
+	return cmp.Or(order, cmp.Compare(a.Name, b.Name))
+}
+
+func listTopics(c *Caller, q api.TopicQuery) (list api.TopicList, err error) {
+	if err := c.CheckCatalog(); err != nil {
+		return list, err
+	}
+	leave, err := c.Meter.EnterScan()
+	if err != nil {
+		return list, err
+	}
+	defer leave()
+	wanted := min(q.Skip+q.Limit, c.TopicCount())
+	room := min(2*wanted+ratedTopics, c.TopicCount()+1) // when it is full, only the wanted topics stay
+	if err := c.Meter.Take(room*sortedMemory + q.Limit*shownMemory); err != nil {
+		return list, err
+	}
+	found, rates, search := make([]api.TopicSummary, 0, room), newRates(c), strings.ToLower(q.Search)
+	keepWanted := func() {
+		slices.SortFunc(found, func(a, b api.TopicSummary) int { return compareTopics(&q, a, b) })
+		found = found[:min(len(found), wanted)]
+	}
+	for t := range c.Topics("") {
+		if !strings.Contains(strings.ToLower(t.Name), search) {
+			continue
+		}
+		list.Count++
+		found = append(found, api.TopicSummary{TopicUsage: rates.usage(c, t.Name), Partitions: len(t.Partitions)})
+		if len(found) == room {
+			keepWanted()
+		}
+	}
+	keepWanted()
+	list.Topics = found[min(q.Skip, len(found)):]
+	list.MayCreate = c.MayCreateSomeTopic()
+	return list, nil
+}
+
+func describeTopic(c *Caller, in api.TopicName) (out api.TopicDetails, err error) {
+	t, err := c.FindTopic(in.Topic)
+	if err != nil {
+		return out, err
+	}
+	leave, err := c.Meter.EnterScan() // the rates visit all topics
+	if err != nil {
+		return out, err
+	}
+	defer leave()
+	if err := c.Meter.Take(min(c.TopicCount(), ratedTopics)*sortedMemory + len(t.Partitions)*shownMemory); err != nil {
+		return out, err
+	}
+	may := func(r api.Right) bool { return c.May(r, t.Name) }
+	out = api.TopicDetails{TopicUsage: newRates(c).usage(c, t.Name), Settings: []api.SettingDetails{}}
+	out.May = api.TopicRights{
+		Read: may(api.RightRead), Write: may(api.RightWrite), Alter: may(api.RightAlter) || may(api.RightAlterConfigs), Delete: may(api.RightDelete),
+	}
+	for i, number := range t.Partitions {
+		b, err := c.Bounds(t.Partition(i))
+		if err != nil {
+			return out, err
+		}
+		out.Partitions = append(out.Partitions, api.PartitionDetails{
+			Partition: i, Start: b.Start, End: b.End, StableEnd: b.Stable, Bytes: c.Size(number, b), Tiered: c.TieredSize(number),
+		})
+	}
+	if !may(api.RightDescribeConfigs) {
+		return out, nil
+	}
+	all, err := c.Settings(t.Name)
+	for _, s := range all {
+		if s.Effective || s.Own {
+			out.Settings = append(out.Settings, api.SettingDetails{Setting: s.Setting, Default: s.Default})
+		}
+	}
+	return out, err
+}
+
+// lookUpTopics describes the topics that a request names, or else the next ones that the caller may describe.
+func lookUpTopics(c *Caller, m api.TopicLookup) (a api.FoundTopics, err error) {
+	if err := c.CheckCatalog(); err != nil {
+		return a, err
+	}
+	names := m.Names
+	if len(names) > 0 && m.After != "" {
+		return a, fault.New(fault.Contradiction, "both names and after select topics: omit one of them")
+	}
+	if len(names) == 0 {
+		leave, err := c.Meter.EnterScan()
+		if err != nil {
+			return a, err
+		}
+		defer leave()
+		if err := c.Meter.Take(min(c.TopicCount(), maxFoundTopics) * foundMemory); err != nil {
+			return a, err
+		}
+		for t := range c.Topics(m.After) {
+			names = append(names, t.Name)
+			if len(names) == maxFoundTopics {
+				a.More = true
+				break
+			}
+		}
+	}
+	size := 0
+	for i, name := range names {
+		t, _ := c.Topic(name) // lookUpTopic returns the error
+		size += topicMemory + len(name) + len(t.Partitions)*partitionMemory
+		if m.Usage {
+			size += settingsMemory + len(t.Partitions)*usageMemory
+		}
+		if i > 0 && size > topicsBytes {
+			names, a.More = names[:i], true
+			break
+		}
+	}
+	if err := c.Meter.Take(size); err != nil {
+		return a, err
+	}
+	a.Topics = []api.Topic{}
+	for _, name := range names {
+		t, err := lookUpTopic(c, name, m.Usage)
+		if errors.Is(err, fault.UnknownTopic) {
+			t, err = api.Topic{Name: name}, nil
+		}
+		if err != nil {
+			return a, err
+		}
+		a.Topics = append(a.Topics, t)
+	}
+	return a, nil
+}
+
+// lookUpTopic returns the partitions of a topic. usage adds their bounds, and the settings.
+func lookUpTopic(c *Caller, name string, usage bool) (out api.Topic, err error) {
+	t, err := c.Topic(name)
+	if err != nil {
+		return out, err
+	}
+	out = api.Topic{Name: name, Partitions: make([]api.TopicPartition, len(t.Partitions))}
+	for i, number := range t.Partitions {
+		if !usage {
+			out.Partitions[i].Number = number
+			continue
+		}
+		bounds, err := c.Bounds(t.Partition(i))
+		if err != nil {
+			return out, err
+		}
+		out.Partitions[i] = api.TopicPartition{
+			Number: number, First: bounds.Start, End: bounds.Stable, Withheld: bounds.End - bounds.Stable, Bytes: c.Size(number, bounds),
+			TieredBytes: c.TieredSize(number),
+		}
+	}
+	if usage {
+		out.Source, out.Importing = c.ImportSource(name)
+	}
+	if !usage || !c.May(api.RightDescribeConfigs, name) {
+		return out, nil
+	}
+	all, err := c.Settings(name)
+	for _, s := range all {
+		if s.Effective || s.Own {
+			out.Settings = append(out.Settings, s.Setting)
+		}
+	}
+	return out, err
+}

@@ -1,0 +1,187 @@
+package broker
+
+import (
+	"cmp"
+	"errors"
+	"time"
+
+	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/net/scram"
+	"github.com/zue-log/zue/server/internal/auth"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/storage"
+)
+
+func (b *Broker) handleUsers() {
+	Handle(b, api.ListUsers, listUsers)
+	Handle(b, api.AddUser, setPassword(auth.UserAdd))
+	Handle(b, api.SetPassword, setPassword(auth.UserPassword))
+	Handle(b, api.DeleteUser, deleteUser)
+	Handle(b, api.GrantRight, changeGrant(auth.UserGrant))
+	Handle(b, api.RevokeRight, changeGrant(auth.UserRevoke))
+	Handle(b, api.CreateToken, createToken)
+	Handle(b, api.RevokeToken, revokeToken)
+	Handle(b, commitUsers, (*Caller).commitUsers)
+}
+
+func listUsers(c *Caller, _ api.None) (list api.UserList, err error) {
+	all := []*auth.User{{User: c.User()}}
+	if c.Administrator() {
+		if all, err = c.AllUsers(); err != nil {
+			return list, err
+		}
+	}
+	rows := len(all)
+	for _, u := range all {
+		rows += len(u.Grants) + len(u.Tokens)
+	}
+	if err := c.Meter.Take(min(rows*shownMemory, 4*auth.MaxBytes)); err != nil { // the JSON is no longer than the stored table
+		return list, err
+	}
+	list.Users = make([]api.User, len(all))
+	for i, u := range all { // empty lists must not become null
+		list.Users[i] = api.User{Name: u.Name, Grants: append([]api.Grant{}, u.Grants...), Tokens: append([]api.Token{}, u.Tokens...)}
+	}
+	return list, nil
+}
+
+func setPassword(op auth.UserOp) func(*Caller, api.Password) (api.None, error) {
+	return func(c *Caller, in api.Password) (done api.None, err error) {
+		change := auth.UserChange{Op: op, Name: in.User, Credentials: in.Credentials}
+		if err := c.CheckChange(change, c.author()); err != nil { // before the slow hashing
+			return done, err
+		}
+		if (in.Password == "") == (len(in.Credentials) == 0) {
+			return done, fault.New(fault.InvalidUser, "user %.100q needs either a password or credentials", in.User)
+		}
+		if in.Password != "" {
+			leave, err := c.Meter.EnterChange()
+			if err != nil {
+				return done, err
+			}
+			change.Credentials = scram.NewCredentials(in.Password)
+			leave()
+		}
+		return done, c.ChangeUsers(change)
+	}
+}
+
+func deleteUser(c *Caller, in api.UserName) (api.None, error) {
+	return api.None{}, c.ChangeUsers(auth.UserChange{Op: auth.UserDelete, Name: in.User})
+}
+
+func changeGrant(op auth.UserOp) func(*Caller, api.UserGrant) (api.None, error) {
+	return func(c *Caller, in api.UserGrant) (api.None, error) {
+		return api.None{}, c.ChangeUsers(auth.UserChange{Op: op, Name: in.User, Grant: in.Grant})
+	}
+}
+
+func createToken(c *Caller, in api.NewToken) (out api.CreatedToken, err error) {
+	if in.Hash == (api.TokenHash{}) {
+		out.Token = api.RandomToken()
+		in.Hash = api.HashToken(out.Token)
+	}
+	out.ID = in.Hash.ID()
+	token := api.Token{Label: in.Label}
+	if in.Expires != nil {
+		token.Expires = new(in.Expires.UTC().Truncate(time.Millisecond))
+	}
+	return out, c.ChangeUsers(auth.UserChange{Op: auth.UserCreateToken, Name: in.User, Token: token, TokenHash: in.Hash})
+}
+
+func revokeToken(c *Caller, in api.TokenID) (api.None, error) {
+	return api.None{}, c.ChangeUsers(auth.UserChange{Op: auth.UserRevokeToken, Name: in.User, Token: api.Token{ID: in.ID}})
+}
+
+// AllUsers returns all users with their credentials, which the caller must neither modify nor reveal. It needs the right describe on
+// the cluster.
+func (c *Caller) AllUsers() ([]*auth.User, error) {
+	if err := c.CheckCluster(api.RightDescribe); err != nil {
+		return nil, err
+	}
+	t, err := c.broker.Users.Table(c.broker.Limits.Stopping, auth.CatchUpWait)
+	if err != nil {
+		return nil, err
+	}
+	return t.List(), nil
+}
+
+// maxUserChanges is the number of changes of users that one request can make, as in Kafka.
+const maxUserChanges = 10_000
+
+// author returns the identity that makes a change of users. The server itself counts as a key.
+func (c *Caller) author() *auth.Identity { return cmp.Or(c.id, &auth.Identity{Name: "@server"}) }
+
+var commitUsers = api.Op[[]auth.UserChange, api.None]{Name: "user.commit", OnLeader: true}
+
+// commitUsers leaves the permissions to [auth.Store.Change], which checks them in the table that it changes.
+func (c *Caller) commitUsers(changes []auth.UserChange) (done api.None, err error) {
+	b := c.broker
+	// The leader checks this, because any host can pose as a node without a secret.
+	if err := b.Keys.CheckStrong(); err != nil && !b.Cluster.Alone() {
+		return done, err
+	}
+	err = b.Users.Change(b.Limits.Aborted, changes, *c.author())
+	for _, m := range changes {
+		b.LogChange(c.Origin(), err, userEvents[m.Op], userAttrs(m)...)
+	}
+	switch {
+	case errors.Is(err, storage.ErrNotAtEnd):
+		return done, fault.New(fault.Overloaded, "the users have changed in the meantime: retry")
+	case err != nil:
+		return done, err
+	}
+	_, _ = b.Users.Table(b.Limits.Stopping, auth.CatchUpWait) // writes the file that requires logins
+	return done, b.syncNow()                                  // or a crash could bring back a revoked right
+}
+
+// ChangeUsers makes all changes, or none. [auth.Rights.CheckChange] has the rights that they need. Any node may be asked, and has
+// the changes afterwards.
+func (c *Caller) ChangeUsers(changes ...auth.UserChange) error {
+	b, by := c.broker, c.author()
+	for _, m := range changes {
+		if err := cmp.Or(c.CheckChange(m, by), auth.Validate(m)); err != nil { // JSON would alter invalid text
+			return err
+		}
+	}
+	if len(changes) == 0 {
+		return nil
+	}
+	if len(changes) > maxUserChanges {
+		return fault.New(fault.InvalidUser, "%s of users and grants: a request can make at most %d", units.Count(len(changes), "change"), maxUserChanges)
+	}
+	leave, err := c.Meter.EnterChange()
+	if err != nil {
+		return err
+	}
+	defer leave()
+	_, forwarded, err := attempt(c, commitUsers, changes)
+	if err != nil {
+		return err
+	}
+	if forwarded {
+		_, _ = b.barrier(b.Limits.Stopping) // the change is committed even if this fails
+		_, _ = b.Users.Table(b.Limits.Stopping, auth.CatchUpWait)
+	}
+	return nil
+}
+
+var userEvents = map[auth.UserOp]string{
+	auth.UserAdd: "user added", auth.UserPassword: "password changed", auth.UserDelete: "user deleted", auth.UserGrant: "right granted",
+	auth.UserRevoke: "right revoked", auth.UserSetCredentials: "credential set", auth.UserDeleteCredential: "credential deleted",
+	auth.UserCreateToken: "token created", auth.UserRevokeToken: "token revoked",
+}
+
+// userAttrs returns the attributes of the log line for a change.
+func userAttrs(m auth.UserChange) []any {
+	switch m.Op {
+	case auth.UserGrant, auth.UserRevoke:
+		return []any{"user", m.Name, "right", m.Grant.Right.String(), "on", m.Grant.Pattern}
+	case auth.UserCreateToken:
+		return []any{"user", m.Name, "token", m.TokenHash.ID()}
+	case auth.UserRevokeToken:
+		return []any{"user", m.Name, "token", m.Token.ID}
+	}
+	return []any{"user", m.Name}
+}
