@@ -44,7 +44,8 @@ func (c *Client) listTopics(ctx context.Context, usage bool) iter.Seq2[api.Topic
 				return
 			}
 			for _, t := range found.Topics {
-				if after = t.Name; len(t.Partitions) > 0 && !yield(t, nil) {
+				after = t.Name
+				if len(t.Partitions) > 0 && !yield(t, nil) {
 					return
 				}
 			}
