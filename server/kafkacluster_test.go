@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/kafka"
 	"github.com/zue-log/zue/storage"
@@ -215,7 +216,7 @@ func TestKafkaDamagedOffsets(t *testing.T) {
 	k.whole(100)
 	next := k.followers(led)[0]
 	damage(t, next.dir)
-	led.dial().send(wire.TransferRequest{Node: uint16(next.id)})
+	led.dial().send(callOf(api.Transfer, api.NodeID{Node: uint16(next.id)}))
 	c = dial(t, next.addr)
 	var got int64
 	k.eventually("the offset", func() (err error) {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -60,7 +61,7 @@ These settings apply to share groups:
 
 func (a *app) alterGroup(ctx context.Context, c *client.Client, group string, settings client.Settings) error {
 	if err := c.AlterGroup(ctx, group, settings); err != nil {
-		return fmt.Errorf("group %q: %w", group, needsRight(wire.RightAdmin, plainRefusal(err)))
+		return fmt.Errorf("group %q: %w", group, needsRight(api.RightAdmin, plainRefusal(err)))
 	}
 	// The group has changed, so a further failure only omits a warning.
 	if _, err := c.Group(ctx, group); isCode(err, wire.CodeUnknownGroup) {

@@ -175,7 +175,7 @@ var AlterGroup = Op[GroupChange, None]{
 // GroupChange changes settings of a group, all or none.
 type GroupChange struct {
 	Group    string             `json:"group" alias:"name" maxLength:"1024" example:"billing"`
-	Settings map[string]*string `json:"settings,omitempty" doc:"null restores the default."`
+	Settings map[string]*string `json:"settings,omitempty" maxProperties:"64" doc:"null restores the default."`
 	Replace  bool               `json:"replace,omitempty" doc:"Restore the defaults of all other settings."`
 	DryRun   bool               `json:"dry_run,omitempty" doc:"Only check the change."`
 }

@@ -127,7 +127,7 @@ func TestImportsOfClient(t *testing.T) {
 // largeStructs has the structs that had more than maxFields when the limit was extended to the whole tree. Do not add any.
 var largeStructs = []string{
 	"client.conn", "client.Producer", "client.Tail",
-	"wire.Status",
+	"api.Status",
 	"catalog.Catalog", "core.Append", "core.Config", "core.Core", "core.state", "core.Status", "cleaner.Cleaner",
 	"replication.Node", "rebuild.Source", "sim.Stats", "sim.node",
 	"inspect.dirWalk", "storage.Log", "storage.Metrics", "storage.segment",

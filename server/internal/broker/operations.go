@@ -10,6 +10,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/argument"
 	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/limit"
 )
 
 // docs/internals/operations.md has the design of the table of operations.
@@ -36,10 +37,15 @@ func Handle[A, R any](b *Broker, op api.Op[A, R], handler func(*Caller, A) (R, e
 	row := &Operation{Spec: api.Spec(op), Argument: reflect.TypeFor[A](), Result: reflect.TypeFor[R](), handler: handler}
 	row.Schema = sync.OnceValue(func() *argument.Schema { return argument.SchemaOf(row.Argument) })
 	row.fromClient = func(c *Caller, encoded []byte) (any, error) {
+		taken := c.Meter.Taken()
+		if err := c.Meter.Take(argument.Memory(encoded)); err != nil {
+			return nil, err
+		}
 		var a A
 		if err := row.Schema().Decode(encoded, &a); err != nil {
 			return nil, err
 		}
+		c.Meter.Keep(taken) // the protocol has paid for the decoded argument
 		return Call(c, op, a)
 	}
 	row.fromNode = func(c *Caller, encoded []byte) (any, error) {
@@ -74,14 +80,19 @@ func (op *Operation) Invoke(c *Caller, encoded []byte) ([]byte, error) {
 			return nil, err
 		}
 	}
-	if err := c.Meter.Take(argument.Memory(encoded)); err != nil {
-		return nil, err
-	}
 	result, err := op.fromClient(c, encoded)
 	if err != nil {
 		return nil, err
 	}
-	return encode(result)
+	encoded, err = encode(result)
+	if err != nil || !op.OnLeader || c.Leads() {
+		return encoded, err
+	}
+	// The handler has paid only on the leader. A wait would keep the result without paying, and a refusal must not hide a change.
+	if !c.Meter.TryTake(limit.GrowthFactor*len(encoded)) && !op.Changes() {
+		return nil, limit.ErrExhausted
+	}
+	return encoded, nil
 }
 
 // Call runs an operation: on the leader if the operation says so, and otherwise on this node. It waits for an election like

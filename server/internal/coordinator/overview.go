@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"github.com/zue-log/zue/net/api"
-	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/assignor"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -247,7 +246,7 @@ func subscriptionOf(caller *broker.Caller, m *groups.Member, maxTopics int) *api
 		return nil
 	}
 	for _, name := range names[:min(len(names), maxTopics)] {
-		if caller.May(wire.RightDescribe, name) {
+		if caller.May(api.RightDescribe, name) {
 			s.Topics = append(s.Topics, name)
 		} else {
 			s.Hidden = true
@@ -271,7 +270,7 @@ func (c *Coordinator) deleteGroup(caller *broker.Caller, g api.GroupName) (api.N
 }
 
 func (c *Coordinator) deleteGroupOffsets(caller *broker.Caller, s api.GroupTopic) (none api.None, err error) {
-	if err := cmp.Or(caller.CheckGroup(wire.RightDelete, s.Group), caller.CheckTopic(wire.RightRead, s.Topic)); err != nil {
+	if err := cmp.Or(caller.CheckGroup(api.RightDelete, s.Group), caller.CheckTopic(api.RightRead, s.Topic)); err != nil {
 		return none, err
 	}
 	g, err := c.describeGroup(caller, api.GroupSelection(s))

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/net/api"
-	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/groups"
@@ -18,7 +17,7 @@ import (
 
 // resetGroup changes all offsets in one entry, except that a share group needs one for each [share.MaxMoves] partitions.
 func (c *Coordinator) resetGroup(caller *broker.Caller, r api.Reset) (result api.ResetResult, err error) {
-	if err := caller.CheckGroup(wire.RightRead, r.Group); err != nil {
+	if err := caller.CheckGroup(api.RightRead, r.Group); err != nil {
 		return result, err
 	}
 	leave, err := caller.Meter.EnterChange()
@@ -96,7 +95,7 @@ func (c *Coordinator) planReset(caller *broker.Caller, r *api.Reset, base progre
 		if errors.Is(err, fault.UnknownTopic) {
 			err = fault.New(fault.UnknownTopic, "topic %.250q does not exist", name)
 		}
-		if err = cmp.Or(caller.CheckTopic(wire.RightRead, name), err); err != nil {
+		if err = cmp.Or(caller.CheckTopic(api.RightRead, name), err); err != nil {
 			return nil, err
 		}
 		selected, err := target.offsetsIn(t, r.Partitions)

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/net/api"
-	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -25,7 +24,7 @@ func (c *Coordinator) handleSettings() {
 }
 
 func (c *Coordinator) settings(caller *broker.Caller, g api.GroupName) (all api.GroupSettings, err error) {
-	err = c.read(caller, wire.RightDescribeConfigs, g.Group, func(m *txn.Machine, _ time.Time) error {
+	err = c.read(caller, api.RightDescribeConfigs, g.Group, func(m *txn.Machine, _ time.Time) error {
 		for _, s := range m.Settings(g.Group) {
 			all.Settings = append(all.Settings, api.GroupSetting(s))
 		}
@@ -40,9 +39,9 @@ func (c *Coordinator) configure(caller *broker.Caller, s api.GroupChange) (struc
 		changes = append(changes, groups.SettingChange{Name: name, Value: s.Settings[name]})
 	}
 	by := groups.Author{Owner: caller.Meter.Owner(), User: caller.User().Name, MayWrite: func(topic string) error {
-		return caller.CheckTopic(wire.RightWrite, topic)
+		return caller.CheckTopic(api.RightWrite, topic)
 	}}
-	err := c.write(caller, wire.RightAlterConfigs, s.Group, func(m *txn.Machine, _ time.Time) (statelog.Change, error) {
+	err := c.write(caller, api.RightAlterConfigs, s.Group, func(m *txn.Machine, _ time.Time) (statelog.Change, error) {
 		change, err := m.Configure(s.Group, by, changes, s.Replace)
 		if s.DryRun {
 			change = statelog.Change{}
@@ -66,7 +65,7 @@ func (c *Coordinator) Configured(caller *broker.Caller) ([]string, error) {
 }
 
 func (c *Coordinator) configured(caller *broker.Caller, _ struct{}) (names []string, err error) {
-	if err := caller.CheckCluster(wire.RightDescribeConfigs); err != nil {
+	if err := caller.CheckCluster(api.RightDescribeConfigs); err != nil {
 		return nil, err
 	}
 	err = c.runner.Read(c.limits.Stopping, func(m *txn.Machine, _ time.Time) error {

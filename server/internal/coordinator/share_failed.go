@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/net/api"
-	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -61,7 +60,7 @@ type failedQueue struct {
 
 // failedQueues returns the selected queues that have failed jobs, and a result with the counts of the other failed jobs.
 // The caller needs a permission on the group and on the topics of these queues.
-func (c *Coordinator) failedQueues(caller *broker.Caller, right wire.Right, query api.JobQuery) (found []failedQueue, result api.FailedJobs, err error) {
+func (c *Coordinator) failedQueues(caller *broker.Caller, right api.Right, query api.JobQuery) (found []failedQueue, result api.FailedJobs, err error) {
 	if err := caller.CheckGroup(right, query.Group); err != nil {
 		return nil, result, err
 	}
@@ -81,7 +80,7 @@ func (c *Coordinator) failedQueues(caller *broker.Caller, right wire.Right, quer
 		return nil, result, err
 	}
 	queues, hidden := c.namedQueues(caller, query.Group)
-	if hidden > 0 && query.Topic == "" && right != wire.RightDescribe {
+	if hidden > 0 && query.Topic == "" && right != api.RightDescribe {
 		return nil, result, fault.New(fault.TopicForbidden, "the group also reads topics that the user may not read: name a topic")
 	}
 	if query.Topic != "" {
@@ -110,7 +109,7 @@ func (c *Coordinator) failedQueues(caller *broker.Caller, right wire.Right, quer
 }
 
 func (c *Coordinator) listFailedJobs(caller *broker.Caller, query api.JobQuery) (api.FailedJobs, error) {
-	queues, result, err := c.failedQueues(caller, wire.RightDescribe, query)
+	queues, result, err := c.failedQueues(caller, api.RightDescribe, query)
 	if err != nil {
 		return api.FailedJobs{}, err
 	}
@@ -123,7 +122,7 @@ func (c *Coordinator) listFailedJobs(caller *broker.Caller, query api.JobQuery) 
 }
 
 func (c *Coordinator) redrive(caller *broker.Caller, query api.JobQuery) (api.FailedJobs, error) {
-	queues, result, err := c.failedQueues(caller, wire.RightRead, query)
+	queues, result, err := c.failedQueues(caller, api.RightRead, query)
 	if err != nil {
 		return api.FailedJobs{}, err
 	}
@@ -148,7 +147,7 @@ func (c *Coordinator) redrive(caller *broker.Caller, query api.JobQuery) (api.Fa
 }
 
 func (c *Coordinator) forgetJobs(caller *broker.Caller, query api.JobsToForget) (api.FailedJobs, error) {
-	queues, _, err := c.failedQueues(caller, wire.RightRead, query.JobQuery)
+	queues, _, err := c.failedQueues(caller, api.RightRead, query.JobQuery)
 	if err != nil {
 		return api.FailedJobs{}, err
 	}

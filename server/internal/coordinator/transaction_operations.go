@@ -47,7 +47,7 @@ func describeTransaction(caller *broker.Caller, d *txn.Description) api.Transact
 			t.Partitions[topic] = append(t.Partitions[topic], index)
 		}
 	}
-	if d.WithOffsets && caller.May(wire.RightDescribe, wire.OffsetsTopic) {
+	if d.WithOffsets && caller.May(api.RightDescribe, wire.OffsetsTopic) {
 		t.Partitions[wire.OffsetsTopic] = []int32{0}
 	}
 	return t
@@ -55,7 +55,7 @@ func describeTransaction(caller *broker.Caller, d *txn.Description) api.Transact
 
 // abortTransaction starts a new producer with the id, like Kafka's forceTerminateTransaction.
 func (c *Coordinator) abortTransaction(caller *broker.Caller, t api.TransactionalID) (none api.None, err error) {
-	if err := caller.CheckTransactionalID(wire.RightWrite, t.ID); err != nil {
+	if err := caller.CheckTransactionalID(api.RightWrite, t.ID); err != nil {
 		return none, err
 	}
 	switch d := c.DescribeTransactions(caller, []string{t.ID})[0]; {

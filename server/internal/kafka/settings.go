@@ -9,7 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	netapi "github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/groups"
@@ -24,7 +24,7 @@ type config struct {
 	doc         string
 	// At most one of these is set.
 	topic *broker.Setting
-	group *netapi.GroupSetting
+	group *api.GroupSetting
 }
 
 var configTypes = map[broker.SettingType]kmsg.ConfigType{
@@ -97,7 +97,7 @@ var groupConfigTypes = map[string]kmsg.ConfigType{
 	groups.Number: kmsg.ConfigTypeInt, groups.Boolean: kmsg.ConfigTypeBoolean, groups.Text: kmsg.ConfigTypeString,
 }
 
-func groupConfig(s *netapi.GroupSetting) config {
+func groupConfig(s *api.GroupSetting) config {
 	c := config{name: s.Name, value: s.Value, kind: groupConfigTypes[s.Type], source: kmsg.ConfigSourceDefaultConfig, doc: s.Doc, group: s}
 	if s.Own {
 		c.source = kmsg.ConfigSourceGroupConfig
