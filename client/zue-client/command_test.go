@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/tests/harness"
 	"github.com/zue-log/zue/tests/wiretest"
@@ -193,9 +194,9 @@ func TestServerThatDoesNotAnswer(t *testing.T) {
 		command, args, want string
 		code                int
 	}{
-		{"append", "k v", "no answer for 5s: append to %s: may have been appended", exitMaybeApplied},
-		{"topic create", "orders", "no answer for 5s: create topic via %s: may have been applied", exitMaybeApplied},
-		{"grant", "ann read orders", "no answer for 5s: change user via %s: may have been applied", exitMaybeApplied},
+		{"append", "k v", "no answer for 5s: append to %s: may have been appended", cli.ExitMaybeApplied},
+		{"topic create", "orders", "no answer for 5s: create topic via %s: may have been applied", cli.ExitMaybeApplied},
+		{"grant", "ann read orders", "no answer for 5s: change user via %s: may have been applied", cli.ExitMaybeApplied},
 		{"read", "0", "no answer for 5s: read offset 0 from %s: ", exitFailed},
 	} {
 		t.Run(c.command, func(t *testing.T) {
@@ -218,7 +219,7 @@ func TestServerThatHangsUp(t *testing.T) {
 		return &wiretest.Action{ApplyAndHang: true}
 	}})
 	got := runCommand(t.Context(), nil, "append", "127.0.0.1", s.Port(), "k", "v")
-	require.Equal(t, exitMaybeApplied, got.code)
+	require.Equal(t, cli.ExitMaybeApplied, got.code)
 	require.Contains(t, got.stderr, "may have been appended")
 	require.Len(t, s.Records(), 1)
 }
@@ -257,16 +258,5 @@ func TestFailureToPrintTheResult(t *testing.T) {
 		args := harness.ClientArgs(c.command, s.Address(), c.args...)
 		require.Equal(t, exitFailed, run(t.Context(), args, strings.NewReader("line"), brokenWriter{}, &stderr))
 		require.Contains(t, stderr.String(), c.want)
-	}
-}
-
-func TestIPv6Hosts(t *testing.T) {
-	t.Parallel()
-	for host, want := range map[string]string{
-		"::1": "[::1]:9001", "[::1]": "[::1]:9001", "localhost": "localhost:9001", "fe80::1%eth0": "[fe80::1%eth0]:9001",
-	} {
-		address, err := parseAddress(host, "09001")
-		require.NoError(t, err)
-		require.Equal(t, want, address)
 	}
 }

@@ -16,6 +16,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
+	"github.com/zue-log/zue/client/zue-client/internal/records"
 	"github.com/zue-log/zue/net/wire"
 	zueserver "github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/tests/harness"
@@ -194,7 +196,7 @@ func TestFollowEndsWithItsReader(t *testing.T) {
 	_, err = io.ReadFull(out, make([]byte, 2))
 	require.NoError(t, err)
 	require.NoError(t, out.Close())
-	require.Equal(t, exitPipe, <-ended)
+	require.Equal(t, cli.ExitPipe, <-ended)
 	require.Empty(t, stderr.String())
 }
 
@@ -233,7 +235,7 @@ func TestConsumeDuringCompaction(t *testing.T) {
 	s := wiretest.Start(t, wiretest.Options{Member: wiretest.StartCompacting(t)})
 	require.Equal(t, exitOK, lines(t, s, "table\nfiller\n", "topic create", "--stdin", "cleanup.policy=compact").code)
 	const keys = 8 // more than two fetches
-	require.Equal(t, exitOK, lines(t, s, strings.ReplaceAll(numbers(keys), "\n", ":"+strings.Repeat("v", fetchBytes/2)+"\n"), "produce", "table", "-K", ":").code)
+	require.Equal(t, exitOK, lines(t, s, strings.ReplaceAll(numbers(keys), "\n", ":"+strings.Repeat("v", records.FetchBytes/2)+"\n"), "produce", "table", "-K", ":").code)
 	stdout := &heldOutput{first: func() {
 		require.Equal(t, exitOK, lines(t, s, "new\n", "produce", "table", "--key", fmt.Sprint(keys)).code)
 		harness.Eventually(t, "the removal of the old record", func() error {
@@ -269,7 +271,9 @@ func TestFollowNoticesAnotherCluster(t *testing.T) {
 // The cluster may also be restored while consume waits for a slow reader.
 func TestConsumeNoticesAnotherCluster(t *testing.T) {
 	t.Parallel()
-	values := func(text string) []string { return slices.Repeat([]string{strings.Repeat(text, fetchBytes/2)}, 8) } // more than two fetches
+	values := func(text string) []string {
+		return slices.Repeat([]string{strings.Repeat(text, records.FetchBytes/2)}, 8)
+	} // more than two fetches
 	port, first := startServer(t, values("a")...)
 	stdout := &heldOutput{first: func() {
 		require.NoError(t, first.Stop(t.Context()))

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
 	"github.com/zue-log/zue/tests/harness/reference"
 )
 
@@ -21,7 +22,7 @@ All commands also have [the common flags](flags-client.md#zue-client).
 
 func TestFlagsReferencePage(t *testing.T) {
 	t.Parallel()
-	root := new(app).rootCommand()
+	root := newRoot(new(cli.App))
 	records, admin := flagsHead+reference.Command(root), adminFlagsHead
 	for _, cmd := range root.Commands() {
 		if slices.Contains([]string{"append", "bench", "consume", "get", "produce", "read", "work"}, cmd.Name()) {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/tests/harness"
@@ -74,7 +75,7 @@ func TestServerTextIsMadePrintable(t *testing.T) {
 	require.Contains(t, got.stderr, `owned\a; stored: lines 1 to 5`)
 	require.Contains(t, got.stderr, "\"\nstored: no line\nnot stored: line 1 and later\n")
 
-	require.Equal(t, `\xff`+"\ufffd"+`\x00`, printable("\xff\ufffd\x00"))
+	require.Equal(t, `\xff`+"\ufffd"+`\x00`, cli.Printable("\xff\ufffd\x00"))
 }
 
 // terminal returns io.EOF once, for Ctrl-D, and then more input, as a terminal does.
@@ -91,14 +92,14 @@ func (r *terminal) Read(b []byte) (int, error) {
 
 func TestEndOfInputIsRemembered(t *testing.T) {
 	t.Parallel()
-	r := newLineReader(&terminal{[]string{"typed\n", "half", "", "never read\n"}}, 100)
+	r := cli.NewLineReader(&terminal{[]string{"typed\n", "half", "", "never read\n"}}, 100)
 	for _, want := range []string{"typed", "half"} {
-		line, _, err := r.next()
+		line, _, err := r.Next()
 		require.NoError(t, err)
 		require.Equal(t, want, string(line))
 	}
 	for range 2 {
-		_, _, err := r.next()
+		_, _, err := r.Next()
 		require.Equal(t, io.EOF, err)
 	}
 }

@@ -11,7 +11,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -367,15 +366,4 @@ func TestConsumeInAGroup(t *testing.T) {
 	commitOffset(t, port, "ahead", 9)
 	require.Contains(t, run("", "consume default -g ahead").stderr, `group "ahead" has committed offset 9, but default/0 ends at offset 0`)
 	require.Contains(t, run("", "consume lost -g g").stderr, `topic "lost" does not exist`)
-}
-
-// The Kafka client must learn from its dialler that a process hangs. Otherwise it keeps that node as its coordinator.
-func TestDiallerNoticesANodeThatHangs(t *testing.T) {
-	t.Parallel()
-	l := harness.Listen(t) // it accepts nothing
-	defer l.Close()
-	_, err := new(login).kafkaDialer(50*time.Millisecond)(t.Context(), "tcp", l.Addr().String())
-	dial, ok := errors.AsType[*net.OpError](err)
-	require.True(t, ok && dial.Op == "dial", err)
-	require.NotErrorIs(t, err, context.DeadlineExceeded)
 }

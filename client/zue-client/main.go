@@ -6,10 +6,21 @@
 package main
 
 import (
+	"context"
+	"io"
 	"os"
 	"os/signal"
 	"syscall"
 
+	"github.com/spf13/cobra"
+
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
+	"github.com/zue-log/zue/client/zue-client/internal/cluster"
+	"github.com/zue-log/zue/client/zue-client/internal/groups"
+	"github.com/zue-log/zue/client/zue-client/internal/records"
+	"github.com/zue-log/zue/client/zue-client/internal/topics"
+	"github.com/zue-log/zue/client/zue-client/internal/users"
+	"github.com/zue-log/zue/client/zue-client/internal/work"
 	"github.com/zue-log/zue/internal/program"
 )
 
@@ -17,4 +28,21 @@ func main() {
 	// By default, SIGPIPE would end the program before it reports which records are stored.
 	signal.Ignore(syscall.SIGPIPE)
 	os.Exit(run(program.SignalContext(), os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
+}
+
+// run runs the program with args, which exclude its name, and returns the exit code.
+func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
+	a := &cli.App{Stdin: stdin, Stdout: stdout, Stderr: stderr}
+	return a.Run(ctx, newRoot(a), args)
+}
+
+func newRoot(a *cli.App) *cobra.Command {
+	root := a.RootCommand()
+	root.AddCommand(records.Commands(a)...)
+	root.AddCommand(work.Commands(a)...)
+	root.AddCommand(topics.Commands(a)...)
+	root.AddCommand(groups.Commands(a)...)
+	root.AddCommand(users.Commands(a)...)
+	root.AddCommand(cluster.Commands(a)...)
+	return root
 }

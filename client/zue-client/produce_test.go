@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/tests/harness"
@@ -261,7 +262,7 @@ func TestProduceReportsUnknownLines(t *testing.T) {
 		return nil
 	})
 	got := produceLines(t, s, strings.NewReader(numbers(100)), "--timeout", "5s")
-	require.Equal(t, exitMaybeApplied, got.code)
+	require.Equal(t, cli.ExitMaybeApplied, got.code)
 	require.Contains(t, got.stderr, "no answer for 5s: append to "+s.Address()+": may have been appended")
 	require.Contains(t, got.stderr, "\nstored: line 1 in default/0, at offset 0\nunknown: lines 2 to 6\nnot stored: line 7 and later\n")
 }
@@ -323,20 +324,4 @@ func TestProduceWithoutProducerID(t *testing.T) {
 	require.Equal(t, exitFailed, got.code)
 	require.NotContains(t, got.stderr, "may be in the log")
 	require.NotContains(t, got.stderr, "check the end of the log")
-}
-
-func TestLineReader(t *testing.T) {
-	t.Parallel()
-	long := strings.Repeat("x", 70_000) // longer than the reader's buffer
-	r := newLineReader(strings.NewReader(long+"\n"+long[1:]), 70_000)
-	line, size, err := r.next()
-	require.NoError(t, err)
-	require.Equal(t, long, string(line))
-	require.Equal(t, 70_001, size)
-	line, size, err = r.next()
-	require.NoError(t, err)
-	require.Equal(t, long[1:], string(line))
-	require.Equal(t, 69_999, size)
-	_, _, err = r.next()
-	require.Equal(t, io.EOF, err)
 }

@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
 )
 
 func TestProfiles(t *testing.T) {
@@ -25,7 +27,7 @@ func TestProfiles(t *testing.T) {
 	require.Equal(t, ok("the current profile is one, with 127.0.0.1:"+one+"\n"), run("profile use one"))
 	require.Equal(t, ok("one\n"), run("consume default"))
 	require.Equal(t, ok("two\n"), run("consume default --profile two"))
-	t.Setenv(nodesVariable, "127.0.0.1:"+two)
+	t.Setenv(cli.NodesVariable, "127.0.0.1:"+two)
 	require.Equal(t, ok("two\n"), run("consume default"))
 	require.Equal(t, ok("one\n"), run("consume default --profile one"))
 	require.Equal(t, ok("one\n"), run("consume default --profile two --nodes 127.0.0.1:"+one))
@@ -66,10 +68,10 @@ func TestProfiles(t *testing.T) {
 
 	require.Equal(t, ok("deleted profile one\n"), run("profile rm one"))
 	require.NoFileExists(t, "zue/one.saved-password")
-	t.Setenv(nodesVariable, "")
-	s, _, err := new(app).chooseServer()
+	t.Setenv(cli.NodesVariable, "")
+	s, _, err := new(cli.App).ChooseServer()
 	require.NoError(t, err)
-	require.Equal(t, server{nodes: []string{"127.0.0.1:9001"}}, s)
+	require.Equal(t, cli.Server{Nodes: []string{"127.0.0.1:9001"}}, s)
 	for line, want := range map[string]string{
 		"profile use one": `profile "one" does not exist`, "status --profile one": `profile "one" does not exist`, "profile set new": "missing: --nodes",
 		"profile set ../x -b h:1": "must have 1 to 64", "profile set new -b h": "must be host:port", "profile set new -b h:1 --save-password": "needs --user",
@@ -82,7 +84,7 @@ func TestProfiles(t *testing.T) {
 
 func TestCompletion(t *testing.T) {
 	port, _ := startServer(t)
-	t.Setenv(nodesVariable, "127.0.0.1:"+port)
+	t.Setenv(cli.NodesVariable, "127.0.0.1:"+port)
 	require.Equal(t, exitOK, runCommand(t.Context(), strings.NewReader("orders\norigins\n"), "topic", "create", "--stdin").code)
 	commitOffset(t, port, "billing", 0)
 	for line, want := range map[string]string{

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
 	"github.com/zue-log/zue/net/wire"
 	zueserver "github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/storage"
@@ -105,7 +106,7 @@ func TestRemovedRecordsAreSkipped(t *testing.T) {
 	harness.Eventually(t, "the removal of the last two records", func() error {
 		filler := at(t, s, "append", "--topic filler key "+strings.Repeat("v", 1<<20)) // only segments before a checkpoint are compacted
 		require.Equal(t, exitOK, filler.code, filler.stderr)
-		if _, err := c.Read(t.Context(), 4); !isCode(err, wire.CodeRecordNotFound) {
+		if _, err := c.Read(t.Context(), 4); !cli.IsCode(err, wire.CodeRecordNotFound) {
 			return fmt.Errorf("read the tombstone: %v", err)
 		}
 		return nil
@@ -144,7 +145,7 @@ func TestClosedOutput(t *testing.T) {
 		words := strings.Fields(args)
 		words = harness.ClientArgs(words[0], "127.0.0.1:"+port, words[1:]...)
 		var stderr bytes.Buffer
-		require.Equal(t, exitPipe, run(t.Context(), words, nil, closedPipe{}, &stderr), "%s: %s", args, &stderr)
+		require.Equal(t, cli.ExitPipe, run(t.Context(), words, nil, closedPipe{}, &stderr), "%s: %s", args, &stderr)
 		require.Empty(t, stderr.String(), args)
 	}
 	require.Equal(t, ok("a\nb\n"), runCommand(t.Context(), nil, "consume", "default", "-g", "g", "-b", "127.0.0.1:"+port), "the group has committed no record")

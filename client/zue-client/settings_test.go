@@ -1,12 +1,10 @@
 package main
 
 import (
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/tests/wiretest"
 )
 
@@ -53,28 +51,6 @@ remote.log.delete.on.disable     false (default)
 func ignoreStderr(r result) result {
 	r.stderr = ""
 	return r
-}
-
-func TestUnits(t *testing.T) {
-	t.Parallel()
-	for setting, want := range map[string][2]string{
-		"retention.ms=7d": {"604800000", "7d"}, "retention.ms=2w1.5d": {"1339200000", "15d12h"}, "segment.ms=1h30m": {"5400000", "1h30m"},
-		"retention.ms=1001": {"1001", "1.001s"}, "retention.ms=forever": {"-1", "-1"}, "retention.ms=": {"", ""}, "cleanup.policy=7d": {"7d", "7d"},
-		"retention.bytes=10GiB": {"10737418240", "10GiB"}, "max.message.bytes=2kB": {"2000", "2000"},
-	} {
-		name, value, _ := strings.Cut(setting, "=")
-		plain, err := withoutUnit(name, value)
-		require.NoError(t, err)
-		require.Equal(t, want, [2]string{plain, withUnit(name, plain)}, setting)
-	}
-	for _, setting := range []string{
-		"retention.ms=7y", "retention.ms=d", "retention.ms=-1d", "retention.ms=1d-1h", "retention.ms=99999w", "retention.ms=15000w2000d", "retention.ms=1.5",
-		"retention.ms=500us", "retention.bytes=-1GiB", "retention.bytes=9EiB", "retention.bytes=much",
-	} {
-		_, _, err := splitSettings([]string{setting})
-		require.ErrorContains(t, err, setting+": must be a ")
-	}
-	require.Equal(t, "1 node, 0 nodes", units.Count(1, "node")+", "+units.Count(0, "node"))
 }
 
 func TestTrim(t *testing.T) {

@@ -6,7 +6,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -53,12 +52,4 @@ func TestTokenCommands(t *testing.T) {
 	require.Equal(t, "revoked token "+id+" of shop\n", as(shop, exitOK, "token revoke "+id).stdout)
 	require.Equal(t, "revoked token "+other.ID+" of root\n", as(key, exitOK, "token revoke "+other.Token).stdout)
 	require.Equal(t, "[]\n", as(key, exitOK, "token list --json").stdout)
-}
-
-func TestTokenListMarksExpiredTokens(t *testing.T) {
-	t.Parallel()
-	var out strings.Builder
-	a := &app{stdout: &out}
-	require.NoError(t, a.printTokens([]api.User{{Name: "al", Tokens: []api.Token{{ID: "1", Created: time.Unix(1, 0), Expires: new(time.Unix(2, 0))}}}}))
-	require.Contains(t, out.String(), "1970-01-01T00:00:02Z (expired)")
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/tests/harness"
@@ -111,7 +112,7 @@ func TestTopicsFromStdin(t *testing.T) {
 		return nil
 	}})
 	var names strings.Builder
-	for i := range topicStep + 1 {
+	for i := range cli.TopicStep + 1 {
 		fmt.Fprintf(&names, "device-%d\n", i)
 	}
 	require.Equal(t, ok("created 5001 topics\n"), lines(t, s, names.String(), "topic create", "--stdin"))
@@ -147,24 +148,6 @@ func TestInterruptedCreationOfTopics(t *testing.T) {
 	}()
 	got := runCommand(ctx, stdin, "topic", "create", "--nodes", s.Address(), "--stdin")
 	require.Equal(t, result{exitFailed, "created 0 topics\n", "zue-client: interrupted\n"}, got)
-}
-
-func TestConfirm(t *testing.T) {
-	t.Parallel()
-	for answer, want := range map[string]bool{"y\n": true, "YES": true, "n\n": false, "\n": false, "": false, "yellow\n": false} {
-		var stderr strings.Builder
-		a := &app{stdin: strings.NewReader(answer), stderr: &stderr}
-		err := a.askUser(t.Context(), "sure?")
-		require.Equal(t, want, err == nil, answer)
-		prompt := "sure? [y/N] "
-		if !strings.HasSuffix(answer, "\n") {
-			prompt += "\n"
-		}
-		require.Equal(t, prompt, stderr.String())
-	}
-	ended, cancel := context.WithCancel(t.Context())
-	cancel()
-	require.EqualError(t, (&app{stdin: strings.NewReader("y"), stderr: new(strings.Builder)}).askUser(ended, "sure?"), "interrupted: nothing was deleted")
 }
 
 func TestRecordsOfATopic(t *testing.T) {

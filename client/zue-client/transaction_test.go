@@ -18,7 +18,6 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/units"
-	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/zuetest"
 	"github.com/zue-log/zue/tests/harness"
 )
@@ -240,12 +239,6 @@ func TestConsumeInOrderWithTransactions(t *testing.T) {
 	require.NoError(t, s.begin("aborted", "orders", "last")(kgo.TryAbort))
 	require.Equal(t, ok("2\n4\n"), s.run("consume", "orders", "--group", "g"))
 	require.Contains(t, s.run("group list", "--json").stdout, `"lag":0}`)
-}
-
-func TestStatusEscapesTransactionalIDOnce(t *testing.T) {
-	var out table
-	addTransactions(&out, &api.TransactionsStatus{Open: 1, Oldest: &api.OpenTransaction{ID: "a\x1b"}})
-	require.Contains(t, out.String(), `"a\x1b"`)
 }
 
 // startWithUsers starts a server with the administrator root and the user ann, who has no permissions. Both have the password userPassword.

@@ -1,0 +1,213 @@
+// Package cli has what the commands of zue-client share: the common flags and profiles, connections, output, hints and exit codes.
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/dustin/go-humanize/english"
+	"github.com/spf13/cobra"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/wire"
+)
+
+// Package program has the other exit codes.
+const (
+	ExitMaybeApplied = 3
+	ExitPipe         = 141 // shells report it for SIGPIPE
+)
+
+// DefaultTimeout is the default of --timeout.
+const DefaultTimeout = 10 * time.Second
+
+// App is one run of the program.
+type App struct {
+	Stdin          io.Reader
+	Stdout, Stderr io.Writer
+
+	Timeout time.Duration
+	JSON    bool
+	profile string  // the value of --profile
+	given   Profile // the settings in flags
+	Login   Login
+}
+
+// Run runs the root command with args, which exclude the program's name, and returns the exit code. When ctx ends, it stops and
+// reports how far it got.
+func (a *App) Run(ctx context.Context, root *cobra.Command, args []string) int {
+	cmd, err := program.Execute(ctx, root, args, a.Stdout, a.Stderr)
+	if err == nil {
+		return program.ExitOK
+	}
+	if errors.Is(err, ErrOutputClosed) {
+		return ExitPipe
+	}
+	if errors.Is(err, program.ErrReported) {
+		return program.ExitFailed
+	}
+	a.Warn("%v", a.explain(ctx, err))
+	if partial, ok := errors.AsType[*PartialError](err); ok {
+		fmt.Fprintln(a.Stderr, partial.Report)
+	}
+	if errors.As(err, new(program.UsageError)) {
+		fmt.Fprintf(a.Stderr, "\n%s", usageOf(cmd))
+		return program.ExitUsage
+	}
+	if h := hint(err); h != "" {
+		fmt.Fprintf(a.Stderr, "hint: %s\n", h)
+	}
+	if errors.Is(err, client.ErrMaybeApplied) {
+		return ExitMaybeApplied
+	}
+	return program.ExitFailed
+}
+
+// usageOf returns the usage of a command without its flags, or the list of its subcommands.
+func usageOf(cmd *cobra.Command) string {
+	if cmd.Name() == "help" && cmd.Flags().NArg() > 0 { // it was asked about an unknown command
+		cmd = cmd.Root()
+	}
+	if cmd.HasAvailableSubCommands() {
+		return cmd.UsageString()
+	}
+	return program.ShortUsage(cmd)
+}
+
+// explain adds the reason to an error of the context, such as the length of the timeout.
+func (a *App) explain(ctx context.Context, err error) error {
+	switch {
+	case ctx.Err() != nil && errors.Is(err, context.Canceled):
+		return fmt.Errorf("interrupted: %w", err)
+	case errors.Is(err, context.DeadlineExceeded) && errors.As(err, new(*wire.Error)): // the server refused, and the client retried
+		return fmt.Errorf("gave up after %s: %w", units.Duration(a.Timeout), err)
+	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, client.ErrStalled), errors.Is(err, os.ErrDeadlineExceeded):
+		return fmt.Errorf("no answer for %s: %w", units.Duration(a.Timeout), err)
+	}
+	return err
+}
+
+// RootCommand returns the root command with the common flags, and with the commands that need no server.
+func (a *App) RootCommand() *cobra.Command {
+	root := Parent(&cobra.Command{
+		Use:   "zue-client",
+		Short: "Write and read the records of a Zue log, and manage it",
+		Long: `zue-client writes and reads the records of a Zue log, and manages topics, groups, users and a cluster. Any node of the
+cluster will do. The nodes are those of --nodes, $ZUE_NODES, the current profile, or else ` + defaultNode + `.
+
+The exit code is 0 for success, 1 for a failure, 2 for wrong usage, and 3 if a change may have been applied.`,
+		Example: `  zue-client topic create orders --partitions 4
+  echo "a book" | zue-client produce orders --key 17
+  zue-client consume orders --nodes log1:9000,log2:9000`,
+		Version: program.Version(client.Version),
+		PersistentPreRunE: func(*cobra.Command, []string) error {
+			if a.Timeout == 0 {
+				return program.Usagef("--timeout 0s: must be more than 0, such as 10s")
+			}
+			return nil
+		},
+	})
+	root.SetVersionTemplate("{{.Name}} {{.Version}}\n")
+	root.SetFlagErrorFunc(flagError)
+	flags := root.PersistentFlags()
+	a.Timeout = DefaultTimeout
+	flags.Var(DurationFlag(&a.Timeout), "timeout", "longest wait for the server")
+	flags.BoolVarP(&a.JSON, "json", "J", false, "print the result as JSON")
+	flags.StringVar(&a.profile, "profile", "", "use the profile with this `name`")
+	a.given.flags(flags)
+	CompleteFlag(root, "profile", completeProfiles)
+	root.CompletionOptions.DisableDefaultCmd = true // it accepts any argument
+	root.SetHelpCommand(helpCommand())
+	root.AddCommand(a.profileCommand(), completionCommand(), program.DocsCommand())
+	return root
+}
+
+// Parent completes a command that has only subcommands.
+func Parent(cmd *cobra.Command) *cobra.Command {
+	cmd.Args = cobra.ArbitraryArgs // RunE reports unknown commands
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if len(args) == 0 {
+			return program.Usagef("missing: <command>")
+		}
+		return unknownCommand(cmd, args[0])
+	}
+	return cmd
+}
+
+func unknownCommand(parent *cobra.Command, name string) error {
+	if name == "tail" && !parent.HasParent() {
+		return program.Usagef(`unknown command "tail": use "consume --follow"`)
+	}
+	var known []string
+	for _, c := range parent.Commands() {
+		if c.IsAvailableCommand() {
+			known = append(known, c.Name())
+		}
+	}
+	return program.Usagef("unknown command %q: must be %s", name, english.WordSeries(known, "or"))
+}
+
+// helpCommand replaces cobra's help command, which does not fail for an unknown command.
+func helpCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "help [command]",
+		Short: "Show the help of a command",
+		Args:  cobra.ArbitraryArgs,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			about, rest, err := cmd.Root().Find(args)
+			if err != nil || len(rest) > 0 {
+				return unknownCommand(cmd.Root(), strings.Join(args, " "))
+			}
+			about.InitDefaultHelpFlag() // so that the help lists it
+			about.InitDefaultVersionFlag()
+			return about.Help()
+		},
+	}
+}
+
+// WantArgs returns a function that checks the number of arguments. Its errors name the missing ones.
+func WantArgs(names ...string) cobra.PositionalArgs {
+	return func(cmd *cobra.Command, args []string) error {
+		err := program.CheckArgs(args, names...)
+		if len(names) > 0 && names[0] == "host" {
+			return explainAddress(cmd, args, len(names), err)
+		}
+		if len(args) == len(names)+2 {
+			if address, invalid := parseAddress(args[0], args[1]); invalid == nil {
+				return fmt.Errorf("%w; to name a node, write --nodes %s", err, address)
+			}
+		}
+		return err
+	}
+}
+
+// explainAddress explains the usual mistakes in the n arguments of a command that begins with <host> <port>. err may be nil.
+func explainAddress(cmd *cobra.Command, args []string, n int, err error) error {
+	if len(args) > 0 {
+		// SplitHostPort fails for an IPv6 address without brackets.
+		host, port, err := net.SplitHostPort(args[0])
+		if _, notANumber := strconv.ParseUint(port, 10, 16); err == nil && notANumber == nil {
+			return program.Usagef("%q: must be two arguments: %s %s", args[0], host, port)
+		}
+	}
+	if len(args) > n && cmd.Name() == "append" {
+		return fmt.Errorf("%w; write quotes around a key or value with spaces", err)
+	}
+	return err
+}
+
+// AtLeast is like WantArgs, but allows further arguments.
+func AtLeast(names ...string) cobra.PositionalArgs {
+	return func(_ *cobra.Command, args []string) error {
+		return program.CheckArgs(args[:min(len(args), len(names))], names...)
+	}
+}

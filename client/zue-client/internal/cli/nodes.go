@@ -1,0 +1,238 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/net/wire"
+)
+
+const (
+	// NodesVariable is the environment variable that replaces --nodes.
+	NodesVariable = "ZUE_NODES"
+	// defaultNode is the first node of "zue-server dev".
+	defaultNode = "127.0.0.1:9001"
+)
+
+// Server is the server or cluster of a command.
+type Server struct {
+	Nodes   []string // at least one, in the order in which the client tries them
+	profile string   // the name of the profile in use, or ""
+}
+
+func (s Server) address() string { return s.Nodes[0] }
+
+// ServerCommand runs a command on a server.
+type ServerCommand func(cmd *cobra.Command, s Server, args []string) error
+
+// OnServer returns the RunE of a command that gets its nodes from ChooseServer.
+func (a *App) OnServer(run ServerCommand) func(*cobra.Command, []string) error {
+	return func(cmd *cobra.Command, args []string) error {
+		s, p, err := a.ChooseServer()
+		if err != nil {
+			return err
+		}
+		if err := a.Login.Read(cmd.Context(), p); err != nil {
+			return err
+		}
+		return run(cmd, s, args)
+	}
+}
+
+// OnAddress returns the RunE of a command whose first arguments are host and port. run gets the other ones. ZUE_NODES and the
+// current profile do not count, because they may belong to another cluster.
+func (a *App) OnAddress(run ServerCommand) func(*cobra.Command, []string) error {
+	return func(cmd *cobra.Command, args []string) error {
+		address, err := parseAddress(args[0], args[1])
+		if err != nil {
+			return err
+		}
+		a.given.Nodes = append([]string{address}, a.given.Nodes...)
+		return a.OnServer(run)(cmd, args[2:])
+	}
+}
+
+func parseAddress(host, port string) (string, error) {
+	if host == "" {
+		return "", program.Usagef("host \"\": must not be empty")
+	}
+	n, err := strconv.ParseUint(port, 10, 16)
+	if err != nil || n == 0 {
+		return "", program.Usagef("port %q: must be a number from 1 to 65535", port)
+	}
+	// JoinHostPort adds brackets to an IPv6 address.
+	if strings.HasPrefix(host, "[") && strings.HasSuffix(host, "]") {
+		host = host[1 : len(host)-1]
+	}
+	return net.JoinHostPort(host, strconv.FormatUint(n, 10)), nil
+}
+
+// ChooseServer returns the nodes and the login. Flags come first. The rest is from the profile of --profile, or else from the
+// environment. The current profile comes last, and counts only if nothing else names nodes.
+func (a *App) ChooseServer() (s Server, p Profile, err error) {
+	p, s.profile = a.given, a.profile
+	source := "--nodes"
+	if len(p.Nodes) == 0 {
+		source = NodesVariable
+	}
+	if s.profile == "" {
+		p = p.or(environment())
+	}
+	if s.profile != "" || len(p.Nodes) == 0 {
+		all, err := readProfiles()
+		if err != nil {
+			return s, p, err
+		}
+		if s.profile = cmp.Or(s.profile, all.Current); s.profile != "" {
+			stored, err := all.get(s.profile)
+			if err != nil {
+				return s, p, err
+			}
+			p = p.or(stored)
+		}
+	}
+	if len(p.Nodes) == 0 {
+		p.Nodes = []string{defaultNode}
+	}
+	s.Nodes, err = ParseNodes(source, p.Nodes)
+	return s, p, err
+}
+
+// environment returns the settings in environment variables.
+func environment() Profile {
+	return Profile{
+		Nodes:  strings.FieldsFunc(os.Getenv(NodesVariable), func(r rune) bool { return r == ',' || r == ' ' }),
+		CAFile: os.Getenv("ZUE_TLS_CA"), CertFile: os.Getenv("ZUE_TLS_CERT"), CertKeyFile: os.Getenv("ZUE_TLS_KEY"),
+		User: os.Getenv("ZUE_USER"), PasswordFile: os.Getenv("ZUE_PASSWORD_FILE"),
+	}
+}
+
+// ParseNodes checks addresses, and omits repeated ones. source names their flag or variable.
+func ParseNodes(source string, given []string) (nodes []string, err error) {
+	for _, node := range given {
+		host, port, err := net.SplitHostPort(strings.TrimSpace(node))
+		address, invalid := parseAddress(host, port)
+		if err != nil || invalid != nil {
+			return nil, program.Usagef("%s %q: must be host:port, such as 127.0.0.1:9002", source, node)
+		}
+		if !slices.Contains(nodes, address) {
+			nodes = append(nodes, address)
+		}
+	}
+	return nodes, nil
+}
+
+// Limit returns a context that ends after --timeout. It needs no cancel function, because a run makes few of them.
+func (a *App) Limit(ctx context.Context) context.Context {
+	ctx, cancel := context.WithTimeout(ctx, a.Timeout)
+	_ = cancel // the timeout releases the context
+	return ctx
+}
+
+// AttemptTimeout is the longest wait for one node. A node that hangs must leave time to ask another one.
+func (a *App) AttemptTimeout() time.Duration {
+	return min(max(a.Timeout/4, time.Second), 10*time.Second)
+}
+
+// Pause waits for some time. It fails if ctx ends before.
+func Pause(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// Dial connects within the timeout.
+func (a *App) Dial(ctx context.Context, s Server, opts client.Options) (*client.Client, error) {
+	return a.DialAddresses(ctx, s.Nodes, opts)
+}
+
+// DialAddresses is like [App.Dial], for other nodes than those that the user has named.
+func (a *App) DialAddresses(ctx context.Context, addresses []string, opts client.Options) (*client.Client, error) {
+	opts.DialTimeout, opts.StallTimeout = a.Timeout, a.Timeout
+	return client.Dial(a.Limit(ctx), addresses, a.Login.Options(opts))
+}
+
+// ElectionPoll is the time between two attempts to reach the leader.
+const ElectionPoll = 100 * time.Millisecond
+
+// DialLeader connects to the leader. Without a leader, it waits for an election. bench needs it, because it does not retry an
+// append that a follower has refused.
+func (a *App) DialLeader(ctx context.Context, s Server, opts client.Options) (*client.Client, error) {
+	opts.NoRetry = true
+	c, err := a.Dial(ctx, s, opts)
+	if err != nil {
+		return nil, err
+	}
+	limited := a.Limit(ctx)
+	var cause error // of the last attempt that was not cut short by the timeout
+	for {
+		leader, err := a.findLeader(limited, c)
+		if err == nil && leader == c.Address() {
+			return c, nil
+		}
+		if err == nil {
+			var toLeader *client.Client
+			if toLeader, err = a.DialAddresses(limited, []string{leader}, opts); err == nil {
+				_ = c.Close()
+				return toLeader, nil
+			}
+			err = &leaderError{err, leader}
+		}
+		if cause == nil || limited.Err() == nil {
+			cause = err
+		}
+		if errors.Is(err, client.ErrProtocol) {
+			_ = c.Close()
+			return nil, err // not a Zue server: retrying is useless
+		}
+		if Pause(limited, ElectionPoll) != nil {
+			_ = c.Close()
+			return nil, cause
+		}
+	}
+}
+
+// findLeader returns the address of the leader. A single server, or one that refuses status requests, counts as the
+// leader.
+func (a *App) findLeader(ctx context.Context, c *client.Client) (string, error) {
+	st, err := c.Status(ctx)
+	switch {
+	case errors.As(err, new(*wire.Error)):
+		return c.Address(), nil
+	case err != nil:
+		return "", err
+	case st.Cluster == nil || st.Cluster.Leader == st.Cluster.Node:
+		return c.Address(), nil
+	case st.Cluster.LeaderAddress == "":
+		return "", fmt.Errorf("%s knows no leader: most nodes of the cluster must be up", c.Address())
+	}
+	return st.Cluster.LeaderAddress, nil
+}
+
+// WithClient connects and calls do, whose requests share one timeout.
+func (a *App) WithClient(ctx context.Context, s Server, opts client.Options, do func(ctx context.Context, c *client.Client) error) error {
+	c, err := a.Dial(ctx, s, opts)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	return do(a.Limit(ctx), c)
+}
+
+// Reading returns the options for requests that any node can answer. They retry on another node if there is one.
+func (s Server) Reading() client.Options { return client.Options{NoRetry: len(s.Nodes) == 1} }

@@ -1,0 +1,41 @@
+package cli
+
+import (
+	"context"
+	"time"
+)
+
+// StallContext is a context that exceeds its deadline when an operation has made no progress for some time. Unlike a fixed deadline,
+// it lets many round trips, or a large transfer, finish on a slow link.
+type StallContext struct {
+	// Values come from the parent. Otherwise a derived context would attach itself to ended, and fail with context.Canceled.
+	context.Context
+	ended   context.Context
+	timer   *time.Timer
+	timeout time.Duration
+}
+
+// WithStallTimeout returns a context that ends after timeout without a call of its method Progress. The caller must call stop.
+func WithStallTimeout(parent context.Context, timeout time.Duration) (ctx *StallContext, stop func()) {
+	ended, end := context.WithCancelCause(parent)
+	timer := time.AfterFunc(timeout, func() { end(context.DeadlineExceeded) })
+	return &StallContext{parent, ended, timer, timeout}, func() {
+		timer.Stop()
+		end(nil)
+	}
+}
+
+// Done implements context.Context.
+func (c *StallContext) Done() <-chan struct{} { return c.ended.Done() }
+
+// Err implements context.Context.
+func (c *StallContext) Err() error {
+	err := c.ended.Err()
+	if err != nil && context.Cause(c.ended) == context.DeadlineExceeded {
+		return context.DeadlineExceeded
+	}
+	return err
+}
+
+// Progress starts the timeout again.
+func (c *StallContext) Progress() { c.timer.Reset(c.timeout) }

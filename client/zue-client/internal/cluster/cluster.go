@@ -1,0 +1,138 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+
+	"github.com/spf13/cobra"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
+	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
+)
+
+func (a *app) clusterCommand() *cobra.Command {
+	cmd := cli.Parent(&cobra.Command{
+		Use:   "cluster",
+		Short: "Change or check a cluster",
+		Long:  `cluster changes or checks a cluster. <id> is the number of a node, as in "zue-client status".`,
+		Example: `  zue-client cluster can-stop 2
+  zue-client cluster transfer 1`,
+	})
+	cmd.AddCommand(a.addCommand(), a.replaceCommand(), a.removeCommand(), a.transferCommand(), a.raiseLevelCommand(), a.canStopCommand(), a.verifyCommand(),
+		a.claimBucketCommand())
+	return cmd
+}
+
+// nodeCommand completes a command whose last argument is the number of a node, from least on.
+func (a *app) nodeCommand(cmd *cobra.Command, least uint64, do func(ctx context.Context, s cli.Server, node uint16) error) *cobra.Command {
+	cmd.Args = cli.WantArgs("id")
+	cmd.RunE = a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
+		node, err := parseNode(args[0], least)
+		if err != nil {
+			return err
+		}
+		return do(cmd.Context(), s, node)
+	})
+	return cmd
+}
+
+// parseNode parses the number of a node, from least on.
+func parseNode(text string, least uint64) (uint16, error) {
+	node, err := strconv.ParseUint(text, 10, 16)
+	if err != nil || node < least || node > maxNode {
+		return 0, program.Usagef("node id %q: must be a number from %d to %d", text, least, maxNode)
+	}
+	return uint16(node), nil
+}
+
+// maxNode is the largest number of a node.
+const maxNode = 0xFFFE
+
+func (a *app) transferCommand() *cobra.Command {
+	return a.nodeCommand(&cobra.Command{
+		Use:   "transfer <id>",
+		Short: "Make a node the leader",
+		Long:  "transfer makes node <id> the leader. If <id> is 0, the follower with the longest log becomes the leader.",
+		Example: `  zue-client cluster transfer 2
+  zue-client cluster transfer 0`,
+	}, 0, a.transfer)
+}
+
+func (a *app) transfer(ctx context.Context, s cli.Server, node uint16) error {
+	return a.WithClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error {
+		to, err := c.Transfer(ctx, node)
+		if err != nil {
+			return err
+		}
+		leader := uint16(0)
+		for {
+			st, err := c.Status(ctx)
+			if err == nil && st.Cluster != nil {
+				leader = st.Cluster.Leader
+			}
+			if leader == to {
+				break
+			}
+			if cli.Pause(ctx, cli.ElectionPoll) != nil {
+				return fmt.Errorf("timed out after %s waiting for node %d to become leader; according to %s, the leader is %s", units.Duration(a.Timeout), to, c.Address(), nodeOrNone(leader))
+			}
+		}
+		return a.Print(fmt.Sprintf("node %d leads\n", to), map[string]any{"leader": to})
+	})
+}
+
+func (a *app) raiseLevelCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "raise-level <level>",
+		Short: "Let the cluster use a newer format; this cannot be undone",
+		Long: `raise-level raises the format level of a cluster or a single server, which new features may need. All nodes must
+run and know the level: see "zue-client status". Afterwards, programs that do not know the level no longer start.`,
+		Example: "  zue-client cluster raise-level 2",
+		Args:    cli.WantArgs("level"),
+		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
+			level, err := strconv.ParseUint(args[0], 10, 8)
+			if err != nil || level == 0 {
+				return program.Usagef("level %q: must be a number from 1 to 255", args[0])
+			}
+			return a.WithClient(cmd.Context(), s, client.Options{}, func(ctx context.Context, c *client.Client) error {
+				if err := c.RaiseLevel(ctx, uint8(level)); err != nil {
+					return err
+				}
+				return a.Print(fmt.Sprintf("the format level is %d\n", level), map[string]uint64{"format_level": level})
+			})
+		}),
+	}
+}
+
+func (a *app) claimBucketCommand() *cobra.Command {
+	var acceptLoss bool
+	cmd := &cobra.Command{
+		Use:   "claim-bucket",
+		Short: "Use a bucket again that the leader has refused",
+		Long: `claim-bucket tells the leader that its --bucket belongs to this cluster. Use it after the old bucket was lost, or
+after you have stopped a copy of the cluster that used the same prefix. If a share is not mounted, mount it instead.`,
+		Example: `  zue-client cluster claim-bucket
+  zue-client cluster claim-bucket --accept-loss`,
+		Args: cli.WantArgs(),
+		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, _ []string) error {
+			return a.WithClient(cmd.Context(), s, client.Options{}, func(ctx context.Context, c *client.Client) error {
+				if err := c.ClaimBucket(ctx, acceptLoss); err != nil {
+					return err
+				}
+				return a.Print("the bucket belongs to this cluster, and uploads continue\n", map[string]bool{"claimed": true})
+			})
+		}),
+	}
+	cmd.Flags().BoolVar(&acceptLoss, "accept-loss", false, "claim the bucket even if it does not have all tiered records")
+	return cmd
+}
+
+func nodeOrNone(node uint16) string {
+	if node == 0 {
+		return "none"
+	}
+	return fmt.Sprintf("node %d", node)
+}

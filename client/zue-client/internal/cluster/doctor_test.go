@@ -1,0 +1,134 @@
+package cluster
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/internal/health"
+	"github.com/zue-log/zue/net/api"
+)
+
+// Each problem is found, and nothing else.
+func TestExamine(t *testing.T) {
+	t.Parallel()
+	now := time.Now()
+	healthy := func(sv *survey) {
+		for i := range sv.Nodes {
+			sv.Nodes[i].Received = now
+			sv.Nodes[i].Status.Host = api.HostStatus{Now: now.UnixMilli(), FreeBytes: 50, DiskBytes: 100, ReserveBytes: 1, MaxFiles: 1000, Settings: map[string]string{"sync": "always"}}
+		}
+	}
+	require.Empty(t, fixed(healthy).Problems())
+	lag := uint64(5000)
+	for _, c := range []struct {
+		change  func(sv *survey)
+		urgent  bool
+		problem string
+	}{
+		{func(sv *survey) { down(sv, 3) }, true, "node 3 does not answer (connection refused): start it, or check its address"},
+		{func(sv *survey) { sv.Nodes[1].Status.Warnings = []string{"it rains"} }, true, "node 2: it rains"},
+		{func(sv *survey) { sv.Nodes[1].Status.Host.FreeBytes = 8 }, false, "node 2: the disk has only 8 B of 100 B left, and is full at 1 B: shorten the retention of large topics, trim them, or use a larger disk"},
+		{func(sv *survey) { sv.Nodes[1].Status.Host.FreeBytes = 3 }, true, "node 2: the disk has only 3 B of 100 B left, and is full at 1 B: shorten the retention of large topics, trim them, or use a larger disk"},
+		{func(sv *survey) { sv.Nodes[1].Status.Host.ReserveBytes = 26 }, true, "node 2: the disk has only 50 B of 100 B left, and is full at 26 B: shorten the retention of large topics, trim them, or use a larger disk"},
+		{func(sv *survey) { sv.Nodes[0].Status.Host.MaxFiles = 50 }, false, "node 1: it may open only 50 files, and needs up to 100: raise the limit (ulimit -n, or LimitNOFILE in its systemd unit)"},
+		{func(sv *survey) {
+			sv.Nodes[0].Status.Limits = []api.LimitStatus{{Name: "a"}, {Name: "b", Count: 1, SecondsAgo: 4000}, {Name: "c", Count: 3, SecondsAgo: 61.5, Problem: "it is tight"}}
+		}, false, "node 1: it is tight (limit c: 3 times since the start, last 1m1s ago)"},
+		{func(sv *survey) { sv.Nodes[2].Status.Host.Settings["retention-age"] = "1s" }, true, "--retention-age differs: 1s on node 3; not set on node 1, 2: use the same value on all nodes"},
+		{
+			func(sv *survey) { sv.Nodes[0].Status.Erasure.OldDirectories = []string{"/d/old/superseded-1"} }, false,
+			`node 1: /d/old/superseded-1 may have the only copy of acknowledged records: read them with "zue-server restore" before you delete it`,
+		},
+		{func(sv *survey) { sv.Nodes[2].Status.Version = "0.1.9" }, false, "the version differs: 0.1.9 on node 3; 0.2.0 on node 1, 2: install the same release on all nodes"},
+		{func(sv *survey) { sv.Nodes[2].Status.Host.Settings = map[string]string{"sync": "never"} }, false, "--sync differs: always on node 1, 2; never on node 3: use the same value on all nodes"},
+		{func(sv *survey) { sv.Nodes[2].Status.Host.Settings["quorum in cluster.conf"] = "3" }, false, "quorum in cluster.conf differs: 3 on node 3; not set on node 1, 2: use the same value on all nodes"},
+		{func(sv *survey) { sv.Nodes[1].Status.Host.Now -= 3600_000 }, false, "the clocks of the nodes differ by 1h: set up a time service such as chrony on all of them"},
+		{func(sv *survey) {
+			sv.Leader.Cluster.Replicas[0].InSync, sv.Leader.Cluster.Replicas[0].Lag = false, &lag
+		}, false, "node 2 lacks 5000 records: if this lasts, look at its disk and its network"},
+	} {
+		found := fixed(func(sv *survey) {
+			healthy(sv)
+			c.change(sv)
+		}).Problems()
+		require.Equal(t, []health.Problem{{Urgent: c.urgent, Text: c.problem}}, found)
+	}
+}
+
+func TestExamineTransactions(t *testing.T) {
+	t.Parallel()
+	examine := func(st api.TransactionsStatus, absent ...int) (text string) {
+		sv := fixed(func(sv *survey) {
+			sv.Leader.Transactions, sv.Nodes[0].Dialed = st, "one:9001"
+			for _, node := range absent {
+				down(sv, node)
+			}
+		})
+		for _, p := range sv.Problems() {
+			text += p.Text
+		}
+		return text
+	}
+	open := func(id string, seconds float64) api.TransactionsStatus {
+		return api.TransactionsStatus{Oldest: &api.OpenTransaction{ID: id, AgeSeconds: seconds, TimeoutSeconds: 3600, Partitions: 2}}
+	}
+	require.Empty(t, examine(open("flink-0-7", 660)))
+	require.Equal(t, `transaction "flink-0-7" has been open for 16m, with a timeout of 1h, and holds back the readers of 2 partitions: `+
+		`restart its application, or discard its records with "zue-client transaction abort flink-0-7 --nodes one:9001"`, examine(open("flink-0-7", 960)))
+	require.Contains(t, examine(open("a; reboot", 960)), `abort <id> --nodes one:9001"`)
+	require.Contains(t, examine(open("", 960)), "zue-client transaction list")
+
+	require.Empty(t, examine(api.TransactionsStatus{AbortedRanges: 30, MaxAbortedRanges: 100}))
+	many := api.TransactionsStatus{AbortedRanges: 60, MaxAbortedRanges: 100}
+	require.Contains(t, examine(many), "before there are 100: look for a client")
+	require.Contains(t, examine(many, 3), "before there are 100: start node 3")
+}
+
+func TestExamineCleaningBesideTransactions(t *testing.T) {
+	t.Parallel()
+	examine := func(st api.TransactionsStatus, erasure api.ErasureStatus) string {
+		found := fixed(func(sv *survey) { sv.Leader.Transactions, sv.Nodes[1].Status.Erasure = st, erasure }).Problems()
+		require.Len(t, found, 1)
+		return found[0].Text
+	}
+	open := api.TransactionsStatus{Oldest: &api.OpenTransaction{AgeSeconds: 20}}
+	require.Contains(t, examine(open, api.ErasureStatus{OverdueSeconds: 10}), "zue-client transaction list")
+	require.Contains(t, examine(open, api.ErasureStatus{TombstoneSeconds: 10}), "zue-client transaction list")
+	require.Contains(t, examine(open, api.ErasureStatus{OverdueSeconds: 30}), "faster disk", "the delay is older than the transaction")
+}
+
+// tests/monitoring has the faults that a real server can show quickly.
+func TestExamineBucket(t *testing.T) {
+	t.Parallel()
+	examine := func(b api.BucketStatus) []health.Problem {
+		b.Location, b.IntervalSeconds, b.Uploading, b.NewestBase = "s3://b", 15, true, 1
+		return fixed(func(sv *survey) { sv.Leader.Bucket, sv.Nodes[1].Status.Bucket = &b, &api.BucketStatus{} }).Problems()
+	}
+	require.Empty(t, examine(api.BucketStatus{LagSeconds: 14, NeedsBase: true}))
+	require.Equal(t, []health.Problem{{
+		Urgent: true, Text: "the upload to the bucket s3://b lags by 20s: if this lasts, check the speed of the bucket and the network, or raise --bucket-interval",
+	}}, examine(api.BucketStatus{LagSeconds: 20}))
+	require.Equal(t, []health.Problem{{Text: "a restore from the bucket s3://b lacks the last 20s, until a new base is uploaded: let it finish"}},
+		examine(api.BucketStatus{LagSeconds: 20, NeedsBase: true}))
+	require.Equal(t, []health.Problem{{Urgent: true, Text: "the leader uploads nothing to the bucket s3://b: another history"}},
+		examine(api.BucketStatus{Refused: true, Problem: "another history"}))
+	require.Empty(t, examine(api.BucketStatus{Tier: api.TierStatus{LagSeconds: 299, BacklogBytes: 1 << 30}}))
+	require.Equal(t, []health.Problem{{Text: "tiering has lagged for 5m, and 1.0 GiB wait on the disks: check the speed of the bucket and the network"}},
+		examine(api.BucketStatus{Tier: api.TierStatus{LagSeconds: 300, BacklogBytes: 1 << 30}}))
+}
+
+// A server with tiered records in a local directory has grown to three nodes, of which the new ones have empty directories at that path.
+func TestOnlyNodeWithTheBucketMustStay(t *testing.T) {
+	sv := fixed(func(*survey) {})
+	for i, n := range sv.Nodes {
+		n.Status.Bucket = &api.BucketStatus{Uploading: i == 0, Differs: true, Tier: api.TierStatus{Objects: 1}}
+	}
+	require.Contains(t, strings.Join(sv.Obstacles(1), ";"), "the only copy of the tiered records")
+	require.Empty(t, sv.OnlyAccessToBucket(2, 3))
+	sv.Nodes[1].Status.Bucket.Differs = false
+	require.Empty(t, sv.OnlyAccessToBucket(1))
+	require.NotEmpty(t, sv.OnlyAccessToBucket(1, 2))
+}

@@ -1,0 +1,262 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
+	"github.com/zue-log/zue/internal/health"
+	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
+)
+
+func (a *app) statusCommand() *cobra.Command {
+	var check bool
+	cmd := &cobra.Command{
+		Use:   "status",
+		Short: "Show the nodes of a cluster, or a single server, and warn of problems",
+		Long: `status shows the nodes of a cluster, or a single server, and warns of problems. It also shows the topics
+with the most bytes per second.`,
+		Example: `  zue-client status
+  zue-client status --check || echo "look at the log server"`,
+		Args: cli.WantArgs(),
+		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
+			return a.status(cmd.Context(), s, check)
+		}),
+	}
+	cmd.Flags().BoolVar(&check, "check", false, "exit with code 1 if there are warnings")
+	return cmd
+}
+
+func (a *app) status(ctx context.Context, s cli.Server, check bool) error {
+	sv, asked, err := a.survey(ctx, s)
+	var text []byte
+	var healthy bool
+	switch {
+	case errors.Is(err, errNoCluster):
+		asked.Warnings = append(asked.Warnings, health.BucketWarnings(asked.Bucket)...)
+		text, healthy = a.statusText(asked), asked.Failed == "" && len(asked.Warnings) == 0
+	case err != nil:
+		return err
+	default:
+		warnings := sv.printableWarnings()
+		healthy = len(warnings) == 0
+		if a.JSON {
+			text = sv.json(warnings)
+		} else {
+			text = sv.text(warnings)
+		}
+	}
+	if _, err := a.Stdout.Write(text); err != nil {
+		return fmt.Errorf("print the status: %w", cli.OutputError(err))
+	}
+	if check && !healthy {
+		return program.ErrReported
+	}
+	return nil
+}
+
+func (a *app) statusText(st client.Status) []byte {
+	if a.JSON {
+		return append(st.JSON, '\n')
+	}
+	var t cli.Table
+	t.Add("server\t%s", cli.Printable(st.Address))
+	t.Add("role\t%s", cli.Printable(st.Role))
+	t.Add("version\t%s, storage %s, protocol %d", cli.Printable(st.Version), cli.Printable(st.Storage), st.Protocol)
+	t.Add("format level\t%d; the program knows levels up to %d", st.FormatLevel, st.MaxFormatLevel)
+	t.Add("up for\t%s", units.Duration(time.Duration(st.Uptime)*time.Second))
+	t.Add("records\t%d; first offset %d, next offset %d", st.EndOffset-st.FirstOffset, st.FirstOffset, st.EndOffset)
+	t.Add("entries\tlast index %d, durable up to %d", st.LastIndex, st.DurableIndex)
+	t.Add("files\t%s, %s", units.Count(st.Segments, "segment"), units.Size(st.FileBytes))
+	t.Add("batches\t%s live, %s removed but still on disk", units.Size(st.LiveBytes), units.Size(st.DeadBytes))
+	t.Add("sync\t%s: %s", cli.Printable(st.Sync), cli.Printable(st.SyncMeaning))
+	t.Add("connections\t%d of at most %d", st.Connections, st.MaxConnections)
+	for _, warning := range st.Warnings {
+		t.Add("WARNING\t%s", cli.Printable(warning))
+	}
+	if st.Failed != "" {
+		t.Add("FAILED\t%s", cli.Printable(st.Failed))
+	}
+	addBucket(&t, st.Bucket)
+	addTransactions(&t, &st.Transactions)
+	addTopics(&t, &st.Topics)
+	return []byte(t.String())
+}
+
+// addBucket adds the state of the continuous backup, if the server has one.
+func addBucket(t *cli.Table, b *api.BucketStatus) {
+	if b == nil {
+		return
+	}
+	name, lag := cli.Printable(b.Location), units.Duration(time.Duration(b.LagSeconds)*time.Second)
+	switch {
+	case !b.Uploading:
+		t.Add("bucket %s: only a leader uploads", name)
+	case b.NeedsBase:
+		t.Add("bucket %s waits for a base; lag %s", name, lag)
+	case b.EndOffset == 0: // the log is empty, or the leader has not read the bucket
+		t.Add("bucket %s: lag %s", name, lag)
+	default:
+		t.Add("bucket %s has all records before global offset %d; lag %s", name, b.EndOffset, lag)
+	}
+	if b.Problem != "" {
+		t.Add("the last attempt to use the bucket has failed: %s", cli.Printable(b.Problem))
+	}
+	if b.Damage != "" {
+		t.Add("the bucket is damaged: %s", cli.Printable(b.Damage))
+	}
+	addTier(t, &b.Tier)
+}
+
+// addTier adds the state of the tiered topics, if there are any.
+func addTier(t *cli.Table, st *api.TierStatus) {
+	if st.Objects > 0 || st.BacklogBytes > 0 {
+		t.Add("tiered: %s in %s; %s wait for an upload; lag %s", units.Size(st.Bytes), units.Count(st.Objects, "object"),
+			units.Size(st.BacklogBytes), units.Duration(time.Duration(st.LagSeconds)*time.Second))
+	}
+	if st.Copying > 0 {
+		t.Add("the former bucket is still needed, with %s left to copy", units.Count(st.Copying, "object"))
+	}
+	if st.Problem != "" {
+		t.Add("tiering has failed: %s", cli.Printable(st.Problem))
+	}
+	if st.ReadProblem != "" {
+		t.Add("the last read of tiered records has failed: %s", cli.Printable(st.ReadProblem))
+	}
+}
+
+// addTransactions adds a line if a transaction is open.
+func addTransactions(t *cli.Table, st *api.TransactionsStatus) {
+	if st.Oldest == nil {
+		return
+	}
+	name := "" // the server omits the id if the user lacks the right to see it
+	if st.Oldest.ID != "" {
+		name = fmt.Sprintf(", %q,", st.Oldest.ID)
+	}
+	t.Add("open transactions: %d; the oldest%s began %s ago", st.Open, name, units.Duration(time.Duration(st.Oldest.AgeSeconds)*time.Second))
+}
+
+// addTopics adds the busiest topics, unless there is only the default one.
+func addTopics(t *cli.Table, topics *api.TopicsStatus) {
+	if topics.Count <= 1 {
+		return
+	}
+	which := ""
+	if len(topics.Busiest) < topics.Count {
+		which = "; the busiest"
+	}
+	t.Add("\n%s with %s%s:", units.Count(topics.Count, "topic"), units.Count(topics.Partitions, "partition"), which)
+	t.Add("topic\trecords\tbytes\trecords/s\tbytes/s")
+	for _, topic := range topics.Busiest {
+		t.Add("%s\t%d\t%s\t%.1f\t%s", cli.Printable(topic.Name), topic.Records, units.Size(topic.Bytes), topic.RecordsPerSecond, units.Size(int64(topic.BytesPerSecond)))
+	}
+}
+
+// printableWarnings returns the warnings, each as one short line.
+func (sv *survey) printableWarnings() []string {
+	warnings := sv.Warnings()
+	for i, w := range warnings {
+		warnings[i] = cli.Printable(w)
+	}
+	return warnings
+}
+
+// text returns a table of the nodes, and the warnings.
+func (sv *survey) text(warnings []string) []byte {
+	var t cli.Table
+	if sv.Leader != nil {
+		c := sv.Leader.Cluster
+		t.Add("cluster %s: node %d leads in term %d; %s, appends need %d; format level %d\n",
+			cli.Printable(c.ID), c.Node, c.Term, health.VotersInSync(sv.InSync(), len(c.Voters)), c.Quorum, sv.Leader.FormatLevel)
+	}
+	t.Add("node\taddress\trole\tterm\tfirst\tcommitted\tend\tlag\tin sync\tlast contact\tversion\tmax level")
+	for i := range sv.Nodes {
+		n := &sv.Nodes[i]
+		address := cmp.Or(cli.Printable(n.Address), "-")
+		lag, inSync, contact := sv.asReplica(n.ID)
+		if n.Status == nil {
+			t.Add("%d\t%s\tno answer\t-\t-\t-\t-\t%s\t%s\t%s\t-\t-", n.ID, address, lag, inSync, contact)
+			continue
+		}
+		st := n.Status
+		t.Add("%d\t%s\t%s\t%d\t%d\t%d\t%d\t%s\t%s\t%s\t%s\t%d", n.ID, address, cli.Printable(st.Role), st.Cluster.Term,
+			st.FirstOffset, st.CommittedOffset, st.EndOffset, lag, inSync, contact, cli.Printable(st.Version), st.MaxFormatLevel)
+	}
+	if st := sv.anyStatus(); st != nil {
+		t.Add("\nnode %d has %s live, %s removed but still on disk", st.Cluster.Node, units.Size(st.LiveBytes), units.Size(st.DeadBytes))
+		addBucket(&t, st.Bucket)
+		addTransactions(&t, &st.Transactions)
+		addTopics(&t, &st.Topics)
+	}
+	if len(warnings) > 0 {
+		t.Add("")
+	}
+	for _, warning := range warnings {
+		t.Add("WARNING: %s", warning)
+	}
+	return []byte(t.String())
+}
+
+// anyStatus returns the status of the leader or, without one, of the first node that has answered.
+func (sv *survey) anyStatus() *api.Status {
+	st := sv.Leader
+	for i := 0; st == nil && i < len(sv.Nodes); i++ {
+		st = sv.Nodes[i].Status
+	}
+	return st
+}
+
+// asReplica returns the columns of the table that come from the leader's view of a node.
+func (sv *survey) asReplica(node uint16) (lag, inSync, contact string) {
+	if sv.Leader != nil && sv.Leader.Cluster.Node == node {
+		return "-", "yes", "-"
+	}
+	r := sv.Replica(node)
+	if r == nil {
+		return "-", "-", "-"
+	}
+	lag = "unknown"
+	if r.Lag != nil {
+		lag = strconv.FormatUint(*r.Lag, 10)
+	}
+	return lag, cli.YesOrNo(r.InSync), units.Duration(time.Duration(r.LastContactMillis)*time.Millisecond) + " ago"
+}
+
+// json returns the survey as a JSON object.
+func (sv *survey) json(warnings []string) []byte {
+	type node struct {
+		Node    uint16          `json:"node"`
+		Address string          `json:"address,omitempty"`
+		Status  json.RawMessage `json:"status,omitempty"`
+		Error   string          `json:"error,omitempty"`
+	}
+	result := struct {
+		Leader   *uint16  `json:"leader"`
+		Warnings []string `json:"warnings"`
+		Nodes    []node   `json:"nodes"`
+	}{Warnings: append([]string{}, warnings...)}
+	if sv.Leader != nil {
+		result.Leader = &sv.Leader.Cluster.Node
+	}
+	for _, n := range sv.Nodes {
+		out := node{Node: n.ID, Address: n.Address}
+		if n.Err != nil {
+			out.Error = n.Err.Error()
+		} else {
+			out.Status = n.JSON
+		}
+		result.Nodes = append(result.Nodes, out)
+	}
+	return cli.JsonLine(result)
+}

@@ -1,0 +1,246 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"sort"
+	"strings"
+	"sync"
+
+	"github.com/spf13/cobra"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
+	"github.com/zue-log/zue/internal/health"
+	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/net/wire"
+)
+
+func (a *app) verifyCommand() *cobra.Command {
+	var from, to uint64
+	cmd := &cobra.Command{
+		Use:   "verify",
+		Short: "Compare the logs of all nodes",
+		Long: `verify compares the logs of all nodes. The exit code is 1 if they differ, or if a node does not
+answer. It uses global offsets, which count the records of all topics in the order of the log.
+
+For the newest part of the log, verify compares hashes. It reads all older records from all nodes: those in
+segments that were cleaned, restored or copied. To skip them, set --from. It always skips those before the last
+tiered record.`,
+		Example: `  zue-client cluster verify
+  zue-client cluster verify --from 5000 --to 6000`,
+		Args: cli.WantArgs(),
+		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
+			if to <= from {
+				return program.Usagef("--to %d: must be more than --from %d", to, from)
+			}
+			return a.verify(cmd.Context(), s, from, to)
+		}),
+	}
+	cmd.Flags().Uint64Var(&from, "from", 0, "start at this global `offset` (default the first that a node has)")
+	cmd.Flags().Uint64Var(&to, "to", math.MaxUint64, "stop before this global `offset` (default the end of the shortest log)")
+	cmd.Flags().Lookup("to").DefValue = "0" // not shown in the help
+	return cmd
+}
+
+// verification is the result of comparing nodes.
+type verification struct {
+	Same        bool     `json:"same"`
+	From        uint64   `json:"from"`
+	To          uint64   `json:"to"`
+	Nodes       []uint16 `json:"nodes"`
+	NotCompared []uint16 `json:"not_compared"`
+	// Removed is the number of records that were not compared, because they are dead, and some nodes have removed them.
+	Removed uint64  `json:"removed,omitempty"`
+	Offset  *uint64 `json:"offset,omitempty"` // an offset at which they differ
+	// If the nodes differ, one of these says how.
+	Places  []nodePlace  `json:"places,omitempty"`
+	Records []nodeRecord `json:"records,omitempty"`
+
+	chained uint64           // from this offset on, the chain of hashes covers the records of all nodes
+	clients []*client.Client // one for each of Nodes
+}
+
+// nodePlace is the entry that a node has at an offset.
+type nodePlace struct {
+	Node  uint16 `json:"node"`
+	Index uint64 `json:"index"`
+	Term  uint64 `json:"term"`
+	First uint64 `json:"first_offset"`
+	Next  uint64 `json:"next_offset"`
+	Chain string `json:"chain"` // 16 hexadecimal digits, because some JSON readers round 64-bit numbers
+}
+
+func (a *app) verify(ctx context.Context, s cli.Server, from, to uint64) error {
+	sv, v, err := a.compare(ctx, s, from, to)
+	// Retention and compaction may have removed entries since the survey.
+	for retries := 0; retries < 3 && cli.IsCode(err, wire.CodeInvalidOffset); retries++ {
+		sv, v, err = a.compare(ctx, s, from, to)
+	}
+	if err != nil {
+		return err
+	}
+	for _, n := range sv.Nodes {
+		if n.Err != nil {
+			a.Warn("node %d not compared: %v", n.ID, n.Err)
+		} else if !hasLog(&n) {
+			a.Warn("node %d not compared: it is %s", n.ID, n.Status.Role)
+		}
+	}
+	if err := a.Print(v.text(), v); err != nil {
+		return err
+	}
+	if !v.Same || slices.ContainsFunc(sv.Nodes, func(n health.Node) bool { return n.Err != nil }) {
+		return program.ErrReported
+	}
+	return nil
+}
+
+// hasLog reports whether a node has answered, and has the log of the cluster.
+func hasLog(n *health.Node) bool {
+	return n.Status != nil && n.Status.Role != api.RoleWaiting && n.Status.Role != api.RoleJoining && n.Status.Role != api.RoleRemoved
+}
+
+// compare surveys the cluster, and compares the nodes that have the log from offset from to before to, as far as all of them
+// have committed these records. It fails if there are fewer than two.
+func (a *app) compare(ctx context.Context, s cli.Server, from, to uint64) (*survey, *verification, error) {
+	sv, _, err := a.survey(ctx, s)
+	if err != nil {
+		return nil, nil, err
+	}
+	v := &verification{From: from, To: to, NotCompared: []uint16{}}
+	var ranges []string
+	first, tiered := uint64(math.MaxUint64), uint64(0)
+	for _, n := range sv.Nodes {
+		if !hasLog(&n) {
+			v.NotCompared = append(v.NotCompared, n.ID)
+			continue
+		}
+		cl, err := a.DialAddresses(ctx, []string{n.Dialed}, client.Options{NoRetry: true})
+		if err != nil {
+			return nil, nil, fmt.Errorf("node %d: %w", n.ID, err)
+		}
+		defer cl.Close()
+		v.Nodes, v.clients = append(v.Nodes, n.ID), append(v.clients, cl)
+		first, v.To = min(first, n.Status.FirstOffset), min(v.To, n.Status.CommittedOffset)
+		v.chained = max(v.chained, n.Status.FirstOffset, n.Status.FirstChainOffset)
+		if b := n.Status.Bucket; b != nil {
+			tiered = max(tiered, b.Tier.EndOffset)
+		}
+		ranges = append(ranges, fmt.Sprintf("node %d has global offsets %d to before %d", n.ID, n.Status.FirstOffset, n.Status.CommittedOffset))
+	}
+	v.From = max(v.From, first, min(tiered, v.chained)) // fetches of the whole log begin after the tiered records
+	v.chained = min(max(v.chained, v.From), v.To)
+	switch {
+	case len(v.Nodes) < 2:
+		return nil, nil, fmt.Errorf("cannot compare: only %d of %s responded with a log", len(v.Nodes), units.Count(len(sv.Nodes), "node"))
+	case v.From >= v.To:
+		return nil, nil, fmt.Errorf("nothing to compare: %s", strings.Join(ranges, ", "))
+	}
+	// The chains come first, because cleaning may remove their entries while the old records are read.
+	if v.chained < v.To {
+		err = a.search(ctx, v)
+	}
+	if err == nil && v.Offset == nil && v.From < v.chained {
+		err = a.compareRecords(ctx, v)
+	}
+	v.Same = err == nil && v.Offset == nil
+	return sv, v, err
+}
+
+// search finds the first offset from v.chained on at which the nodes differ, by binary search: a chain depends on all entries before, so
+// logs that differ at an offset differ at all later ones.
+func (a *app) search(ctx context.Context, v *verification) error {
+	var failed error
+	differ := func(offset uint64) []client.Place {
+		places, err := v.placesAt(a.Limit(ctx), offset)
+		failed = errors.Join(failed, err)
+		if err != nil || !slices.ContainsFunc(places, func(p client.Place) bool { return p != places[0] }) {
+			return nil
+		}
+		return places
+	}
+	if differ(v.To-1) == nil {
+		return failed
+	}
+	// No log has 2^63 records.
+	span := int(min(v.To-v.chained, math.MaxInt))
+	first := v.chained + uint64(sort.Search(span-1, func(i int) bool { return failed == nil && differ(v.chained+uint64(i)) != nil }))
+	places := differ(first)
+	if failed != nil {
+		return failed
+	}
+	v.Offset = &first
+	for i, p := range places {
+		v.Places = append(v.Places, nodePlace{v.Nodes[i], p.Index, p.Term, p.First, p.Next, fmt.Sprintf("%016x", p.Chain)})
+	}
+	return nil
+}
+
+// placesAt gets the place of an offset from all nodes concurrently.
+func (v *verification) placesAt(ctx context.Context, offset uint64) ([]client.Place, error) {
+	places, errs := make([]client.Place, len(v.Nodes)), make([]error, len(v.Nodes))
+	var wg sync.WaitGroup
+	for i := range v.Nodes {
+		wg.Go(func() {
+			if places[i], errs[i] = v.clients[i].Chain(ctx, offset); errs[i] != nil {
+				errs[i] = fmt.Errorf("node %d: %w", v.Nodes[i], errs[i])
+			}
+		})
+	}
+	wg.Wait()
+	return places, errors.Join(errs...)
+}
+
+// text returns the result as text.
+func (v *verification) text() string {
+	nodes := numberList(v.Nodes)
+	var b strings.Builder
+	if v.Same {
+		fmt.Fprintf(&b, "the same: nodes %s, at global offsets %d to %d", nodes, v.From, v.To-1)
+		if v.Removed > 0 {
+			fmt.Fprintf(&b, ", except for %s that some nodes have already removed", units.Count(v.Removed, "deleted or overwritten record"))
+		}
+		return b.String() + "\n"
+	}
+	if v.Records != nil {
+		fmt.Fprintf(&b, "nodes %s DIFFER at global offset %d\n", nodes, *v.Offset)
+	} else {
+		fmt.Fprintf(&b, "nodes %s DIFFER from global offset %d on (compared %d to %d)\n", nodes, *v.Offset, v.chained, v.To-1)
+	}
+	if *v.Offset == v.chained && v.chained > 0 {
+		b.WriteString("  this is the first compared offset: they may also differ before it\n")
+	}
+	for _, r := range v.Records {
+		fmt.Fprintf(&b, "  node %d: %s\n", r.Node, r)
+	}
+	for _, group := range v.groups() {
+		p := group[0]
+		var nodes []uint16
+		for _, g := range group {
+			nodes = append(nodes, g.Node)
+		}
+		fmt.Fprintf(&b, "  %s: entry %d of term %d, global offsets %d to %d, chain %s\n", nodeNames(nodes), p.Index, p.Term, p.First, p.Next-1, p.Chain)
+	}
+	b.WriteString("  first copy the data directories of all nodes: some acknowledged records may be on one node only\n")
+	return b.String()
+}
+
+// groups returns the places grouped by equal content, the largest group first.
+func (v *verification) groups() (groups [][]nodePlace) {
+	for _, p := range v.Places {
+		same := func(g []nodePlace) bool { q := g[0]; q.Node = p.Node; return q == p }
+		if i := slices.IndexFunc(groups, same); i >= 0 {
+			groups[i] = append(groups[i], p)
+		} else {
+			groups = append(groups, []nodePlace{p})
+		}
+	}
+	slices.SortStableFunc(groups, func(a, b []nodePlace) int { return len(b) - len(a) })
+	return groups
+}

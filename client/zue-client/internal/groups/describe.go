@@ -1,0 +1,178 @@
+package groups
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
+	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/net/wire"
+)
+
+func (a *app) describeGroup(ctx context.Context, c *client.Client, args []string) error {
+	g, err := c.Group(ctx, args[0])
+	if err != nil && !cli.IsCode(err, wire.CodeUnknownGroup) {
+		return err
+	}
+	settings, failed := c.GroupSettings(ctx, args[0])
+	switch {
+	case err != nil && len(settings) > 0:
+		return fmt.Errorf("%w, but its name has settings: %s", plainRefusal(err), cli.FormatSettings(settings))
+	case err != nil:
+		return err
+	case failed != nil: // an ACL may allow only the offsets
+		a.Warn("the settings are not shown: %v", failed)
+	}
+	readsHidden := func(m api.GroupMember) bool { return m.Subscription != nil && m.Subscription.Hidden }
+	if g.Hidden > 0 || slices.ContainsFunc(g.Members, readsHidden) {
+		a.Warn("the members of group %q read a topic that the user may not describe: %s", g.Name, cli.HintRights)
+	}
+	if len(g.Members) == api.MaxGroupMembers || len(g.Offsets) == api.MaxGroupOffsets {
+		a.Warn("the server shows at most %d members, and the %d offsets with the largest lag", api.MaxGroupMembers, api.MaxGroupOffsets)
+	}
+	var d groupDescription
+	if g.Type == api.ShareGroup {
+		d.addQueues(&g)
+	} else {
+		d.addPartitions(&g)
+	}
+	if g.Type == api.ConsumerGroup && len(g.Members) > 0 {
+		d.addConsumers(&g)
+	}
+	if len(settings) > 0 {
+		d.items = append(d.items, map[string]any{"settings": settings})
+		d.text.Add("\nsettings: %s", cli.FormatSettings(settings))
+	}
+	return a.PrintList(d.text.String(), d.items)
+}
+
+// groupDescription is the output of describe, as text and as lines of JSON.
+type groupDescription struct {
+	text  cli.Table
+	items []any
+}
+
+// groupPartition is a partition in the output of describe. Committed, End and Lag are -1 if the group has committed no offset.
+type groupPartition struct {
+	Topic     string `json:"topic"`
+	Partition int32  `json:"partition"`
+	Committed int64  `json:"committed"`
+	End       int64  `json:"end"`
+	Lag       int64  `json:"lag"`
+	Client    string `json:"client,omitempty"`
+	Host      string `json:"host,omitempty"`
+}
+
+// partitionsOf returns the partitions in which a group has an offset or a member, sorted.
+func partitionsOf(g *api.Group) []groupPartition {
+	type key struct {
+		topic string
+		index int32
+	}
+	all := map[key]groupPartition{}
+	for _, m := range g.Members {
+		for _, assigned := range m.Assignment {
+			for _, index := range assigned.Partitions {
+				all[key{assigned.Topic, index}] = groupPartition{assigned.Topic, index, -1, -1, -1, m.ClientID, hostOf(&m)}
+			}
+		}
+	}
+	for _, o := range g.Offsets {
+		k := key{o.Topic, o.Partition}
+		all[k] = groupPartition{o.Topic, o.Partition, int64(o.Offset), int64(o.End), int64(o.Lag), all[k].Client, all[k].Host}
+	}
+	return slices.SortedFunc(maps.Values(all), func(x, y groupPartition) int {
+		return cmp.Or(cmp.Compare(x.Topic, y.Topic), cmp.Compare(x.Partition, y.Partition))
+	})
+}
+
+// hostOf returns the host of a member as Kafka's tools print it.
+func hostOf(m *api.GroupMember) string { return "/" + m.Host }
+
+func (d *groupDescription) addPartitions(g *api.Group) {
+	d.text.Add("%s has %s, and is in the state %s\n", cli.Printable(g.Name), units.Count(len(g.Members), "member"), g.State)
+	d.text.Add("topic\tpartition\tcommitted\tend\tlag\tmember")
+	for _, p := range partitionsOf(g) {
+		d.items = append(d.items, p)
+		d.text.Add("%s\t%d\t%s\t%s\t%s\t%s", cli.Printable(p.Topic), p.Partition,
+			offsetOrNone(p.Committed), offsetOrNone(p.End), offsetOrNone(p.Lag), cmp.Or(cli.Printable(p.Client+p.Host), "-"))
+	}
+}
+
+func offsetOrNone(offset int64) string {
+	if offset < 0 {
+		return "-"
+	}
+	return strconv.FormatInt(offset, 10)
+}
+
+// describedMember is a member of a consumer group in the output of describe.
+type describedMember struct {
+	Client string `json:"client"`
+	Host   string `json:"host"`
+	*api.Subscription
+	Partitions int  `json:"partitions"`
+	Classic    bool `json:"classic,omitempty"` // it uses the classic protocol, as during a migration
+}
+
+// addConsumers shows for which members a rebalance waits.
+func (d *groupDescription) addConsumers(g *api.Group) {
+	d.text.Add("\nconsumer protocol, assignor %s\nmember\tpartitions\tto give up\tto get\tsubscription", cli.Printable(g.Protocol))
+	var members []describedMember
+	for _, member := range g.Members {
+		m := describedMember{Client: member.ClientID, Host: hostOf(&member), Subscription: member.Subscription, Classic: member.Type == api.ClassicGroup}
+		for _, assigned := range member.Assignment {
+			m.Partitions += len(assigned.Partitions)
+		}
+		name := cli.Printable(m.Client + m.Host)
+		if m.Classic {
+			name += " (classic)"
+		}
+		if m.Restarting {
+			name += " (restarting)"
+		}
+		members = append(members, m)
+		d.text.Add("%s\t%d\t%d\t%d\t%s", name, m.Partitions, m.Surplus, m.Missing, formatSubscription(m.Subscription))
+	}
+	d.items = append(d.items, map[string]any{"assignor": g.Protocol, "members": members})
+}
+
+func formatSubscription(s *api.Subscription) string {
+	parts := slices.Clip(s.Topics)
+	if s.Pattern != "" {
+		parts = append(parts, "pattern "+s.Pattern)
+	}
+	return cmp.Or(cli.Printable(strings.Join(parts, ", ")), "-")
+}
+
+// addQueues describes a share group.
+func (d *groupDescription) addQueues(g *api.Group) {
+	d.text.Add("%s is a share group, has %s, and is in the state %s\n", cli.Printable(g.Name), units.Count(len(g.Members), "member"), g.State)
+	d.text.Add("topic\tpartition\toffset\tlag\tlocked\tdelayed\tdropped\tunwritten dead letters\toldest record")
+	for _, o := range g.Offsets {
+		q, age := o.Queue, "-"
+		if q.Age != nil {
+			age = units.Duration(time.Duration(*q.Age) * time.Second)
+		}
+		d.items = append(d.items, o)
+		d.text.Add("%s\t%d\t%d\t%d\t%d\t%d\t%d\t%d\t%s", cli.Printable(o.Topic), o.Partition, o.Offset, o.Lag, q.Locked, q.Delayed, q.Dropped, q.Dead, age)
+	}
+	if len(g.Members) == 0 {
+		return
+	}
+	d.text.Add("\nmember\tsubscription")
+	var members []any
+	for _, m := range g.Members {
+		members = append(members, map[string]any{"client": m.ClientID, "host": hostOf(&m), "topics": m.Subscription.Topics})
+		d.text.Add("%s\t%s", cli.Printable(m.ClientID+hostOf(&m)), formatSubscription(m.Subscription))
+	}
+	d.items = append(d.items, map[string]any{"members": members})
+}

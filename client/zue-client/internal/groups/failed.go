@@ -1,0 +1,206 @@
+package groups
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
+	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
+)
+
+// jobRange has consecutive failed jobs. It is a line of the output.
+type jobRange struct {
+	Group     string `json:"group"`
+	Topic     string `json:"topic"`
+	Partition int32  `json:"partition"`
+	First     uint64 `json:"first"`
+	Last      uint64 `json:"last"`
+	State     string `json:"state"`
+}
+
+// addJobTopicFlag adds --topic. An empty value is refused, because an unset variable in a script must not select all topics.
+func (a *app) addJobTopicFlag(cmd *cobra.Command, topic *string) {
+	cmd.Flags().StringVar(topic, "topic", "", "only the jobs of this `topic`")
+	cli.CompleteFlag(cmd, "topic", a.TopicNames())
+	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
+		if cmd.Flags().Changed("topic") && *topic == "" {
+			return program.Usagef(`--topic "": must not be empty`)
+		}
+		return nil
+	}
+}
+
+func (a *app) failedJobsCommand() *cobra.Command {
+	var topic string
+	cmd := &cobra.Command{
+		Use:   "failed [<group>...]",
+		Short: "List the offsets of the dropped and dead-lettered jobs of share groups",
+		Long: `failed lists the jobs that the named share groups, or all of them, have given up. Each has one of these states:
+
+  dead-lettered  it was rejected or has reached the limit of deliveries, and has a dead letter
+  rejected       it was dropped because a worker has rejected it
+  exhausted      it was dropped because it has reached the limit of deliveries
+  expired        it was dropped because its record was removed, for example by retention
+
+A job stays in the list until "group redrive" delivers it again, or "group forget" removes it.`,
+		Example: `  zue-client group failed
+  zue-client group failed resize --json`,
+		Args: cobra.ArbitraryArgs, ValidArgsFunction: cli.Positions(a.GroupNames()),
+		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
+			return a.withLeader(cmd.Context(), s, func(_ context.Context, c *client.Client) error {
+				return a.listFailedJobs(cmd.Context(), c, args, topic) // each group gets its own timeout
+			})
+		}),
+	}
+	a.addJobTopicFlag(cmd, &topic)
+	return cmd
+}
+
+func (a *app) listFailedJobs(ctx context.Context, c *client.Client, groups []string, topic string) error {
+	if len(groups) == 0 {
+		for g, err := range c.Groups(a.Limit(ctx), "") {
+			if err != nil {
+				return err
+			}
+			if g.Type == api.ShareGroup {
+				groups = append(groups, g.Name)
+			}
+		}
+	}
+	var ranges []jobRange
+	complete := true
+	for _, group := range groups {
+		response, err := c.FailedJobs(a.Limit(ctx), api.JobQuery{Group: group, Topic: topic})
+		if err != nil {
+			return fmt.Errorf("list the failed jobs of group %q: %w", group, err)
+		}
+		a.warnOfUnlisted(group, &response)
+		ranges = append(ranges, a.jobRanges(group, response.Jobs)...)
+		complete = complete && response.Unwritten == 0 && response.Unlisted == 0
+	}
+	if len(ranges) == 0 && complete {
+		return a.PrintList("no failed jobs\n", nil)
+	}
+	var items []any
+	for _, r := range ranges {
+		items = append(items, r)
+	}
+	return a.PrintList(jobTable(ranges), items)
+}
+
+// warnOfUnlisted warns of the failed jobs that a response only counts.
+func (a *app) warnOfUnlisted(group string, response *api.FailedJobs) {
+	if response.Unwritten > 0 {
+		a.Warn("group %q has not written %s yet, and cannot list or redrive these jobs until then: check that its dead-letter topic exists",
+			group, units.Count(response.Unwritten, "dead letter"))
+	}
+	if unlisted := response.Unlisted; unlisted > 0 {
+		a.Warn("group %q had no memory for the offsets of %s, so it can neither list nor redrive them", group, units.Count(unlisted, "older failed job"))
+	}
+}
+
+// jobRanges returns the ranges of a list, and warns if the server has left some out.
+func (a *app) jobRanges(group string, list api.JobList) []jobRange {
+	ranges := []jobRange{}
+	missing := list.Count
+	for _, p := range list.Partitions {
+		for _, r := range p.Ranges {
+			ranges = append(ranges, jobRange{group, p.Topic, p.Partition, r.First, r.Last, r.State})
+			missing -= r.Last - r.First + 1
+		}
+	}
+	if missing > 0 {
+		a.Warn("the list of group %q is too long, and leaves out %s: add --topic", group, units.Count(missing, "job"))
+	}
+	return ranges
+}
+
+func jobTable(ranges []jobRange) string {
+	var t cli.Table
+	t.Add("group\ttopic\tpartition\toffsets\tstate")
+	for _, r := range ranges {
+		offsets := fmt.Sprint(r.First)
+		if r.Last > r.First {
+			offsets = fmt.Sprintf("%d-%d", r.First, r.Last)
+		}
+		t.Add("%s\t%s\t%d\t%s\t%s", cli.Printable(r.Group), cli.Printable(r.Topic), r.Partition, offsets, cli.Printable(r.State))
+	}
+	return t.String()
+}
+
+func (a *app) redriveCommand() *cobra.Command {
+	var topic string
+	cmd := a.admin(&cobra.Command{
+		Use:   "redrive <group>",
+		Short: "Deliver the dead-lettered and dropped jobs of a share group again",
+		Long: `redrive makes the original records of the jobs that "group failed" lists pending again, for this group only. Their
+delivery counts begin again. Workers can keep running. Each failure is redriven once, so it is safe to repeat a redrive
+that was interrupted.
+
+redrive lists the jobs whose records have expired or were compacted away, and leaves them failed. It neither reads nor
+changes the dead-letter topic, so all dead letters stay. The group has no jobs of topics that were deleted.`,
+		Example: `  zue-client group redrive resize
+  zue-client group redrive resize --topic images`,
+		Args: cli.WantArgs("group"), ValidArgsFunction: cli.Positions(a.GroupNames()),
+	}, func(ctx context.Context, c *client.Client, args []string) error {
+		return a.redrive(ctx, c, args[0], topic)
+	})
+	a.addJobTopicFlag(cmd, &topic)
+	return cmd
+}
+
+func (a *app) redrive(ctx context.Context, c *client.Client, group, topic string) error {
+	response, err := c.RedriveJobs(ctx, api.JobQuery{Group: group, Topic: topic})
+	if err != nil {
+		return err
+	}
+	a.warnOfUnlisted(group, &response)
+	text := fmt.Sprintf("group %s will deliver %s again\n", cli.Printable(group), units.Count(response.Jobs.Count, "job"))
+	removed := a.jobRanges(group, response.Removed)
+	if len(removed) > 0 {
+		text += "\nThe records of these jobs have expired or were removed. Their dead letters, if any, are kept:\n" + jobTable(removed)
+	}
+	err = a.Print(text, map[string]any{"group": group, "redriven": response.Jobs.Count, "removed": removed})
+	if err == nil && response.Unlisted > 0 {
+		return program.ErrReported
+	}
+	return err
+}
+
+func (a *app) forgetJobsCommand() *cobra.Command {
+	var selection api.JobsToForget
+	var yes bool
+	cmd := &cobra.Command{
+		Use:   "forget <group>",
+		Short: "Accept the loss of the jobs that a share group has dropped",
+		Long: `forget removes the dropped jobs from the list of "group failed". They can then no longer be redriven, and doctor and
+the alert stop reporting them. It changes no topic.`,
+		Example: `  zue-client group forget resize
+  zue-client group forget resize --dead-lettered`,
+		Args: cli.WantArgs("group"), ValidArgsFunction: cli.Positions(a.GroupNames()),
+		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
+			group := args[0]
+			if err := a.Confirm(cmd.Context(), s, yes, "forget failed jobs of group "+group); err != nil {
+				return err
+			}
+			selection.Group = group
+			return a.withLeader(cmd.Context(), s, func(ctx context.Context, c *client.Client) error {
+				response, err := c.ForgetJobs(ctx, selection)
+				if err != nil {
+					return err
+				}
+				text := fmt.Sprintf("group %s has forgotten %s\n", cli.Printable(group), units.Count(response.Jobs.Count, "job"))
+				return a.Print(text, map[string]any{"group": group, "forgotten": response.Jobs.Count})
+			})
+		}),
+	}
+	a.addJobTopicFlag(cmd, &selection.Topic)
+	cmd.Flags().BoolVar(&selection.DeadLettered, "dead-lettered", false, "also forget the jobs that have dead letters")
+	cli.AddYes(cmd, &yes)
+	return cmd
+}

@@ -1,0 +1,128 @@
+package groups
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
+	"github.com/zue-log/zue/net/wire"
+)
+
+func (a *app) groupCommand() *cobra.Command {
+	cmd := cli.Parent(&cobra.Command{
+		Use:   "group",
+		Short: "Show and change consumer groups and share groups",
+		Long: `group shows how far groups have come, and changes that. The members of a group of the type classic or consumer are Kafka
+clients or "consume --group". They share the partitions of their topics. The lag is the number of records that a group
+has not committed yet.
+
+A group of the type share is a work queue for Kafka clients, "work", or the HTTP API. Its lag is the number of records
+that are not done. Only the Kafka clients count as members.`,
+		Example: `  zue-client group list
+  zue-client group describe billing`,
+	})
+	list := a.admin(&cobra.Command{
+		Use: "list", Aliases: []string{"ls"}, Short: "List all groups with their lag", Example: "  zue-client group list", Args: cli.WantArgs(),
+	}, a.listGroups)
+	describe := a.admin(&cobra.Command{
+		Use: "describe <group>", Short: "Show the offsets, the lag, the members and the settings of a group", Example: "  zue-client group describe billing",
+		Args: cli.WantArgs("group"), ValidArgsFunction: cli.Positions(a.GroupNames()),
+	}, a.describeGroup)
+	cmd.AddCommand(list, describe, a.alterGroupCommand(), a.resetGroupCommand(), a.deleteGroupCommand())
+	cmd.AddCommand(a.failedJobsCommand(), a.redriveCommand(), a.forgetJobsCommand())
+	return cmd
+}
+
+// admin completes a command that calls operations on the leader.
+func (a *app) admin(cmd *cobra.Command, do func(ctx context.Context, c *client.Client, args []string) error) *cobra.Command {
+	cmd.RunE = a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
+		return a.withLeader(cmd.Context(), s, func(ctx context.Context, c *client.Client) error { return do(ctx, c, args) })
+	})
+	return cmd
+}
+
+// withLeader is like WithClient, for operations whose refusals explain themselves.
+func (a *app) withLeader(ctx context.Context, s cli.Server, do func(ctx context.Context, c *client.Client) error) error {
+	return plainRefusal(a.WithClient(ctx, s, client.Options{}, do))
+}
+
+// plainRefusal reduces a final refusal to the server's message. The name of the operation would only repeat the command, and the hints
+// for these codes are about topics and nodes.
+func plainRefusal(err error) error {
+	refusal, refused := errors.AsType[*wire.Error](err)
+	if !refused || errors.Is(err, client.ErrMaybeApplied) {
+		return err
+	}
+	switch refusal.Code {
+	case wire.CodeUnknownGroup, wire.CodeGroupNotEmpty, wire.CodeChangeRefused, wire.CodeInvalidOffset, wire.CodeInvalidTopic, wire.CodeInvalidMessage:
+		return errors.New(refusal.Message)
+	}
+	return err
+}
+
+// groupSummary is a group in the output of list. Lag is nil if the group has offsets in topics that the user may not describe.
+type groupSummary struct {
+	Group   string  `json:"group"`
+	Type    string  `json:"type"`
+	State   string  `json:"state"`
+	Members int     `json:"members"`
+	Lag     *uint64 `json:"lag"`
+}
+
+func (a *app) listGroups(ctx context.Context, c *client.Client, _ []string) error {
+	var t cli.Table
+	var items []any
+	t.Add("group\ttype\tstate\tmembers\tlag")
+	for g, err := range c.Groups(ctx, "") {
+		if err != nil {
+			return err
+		}
+		s := groupSummary{g.Name, g.Type, g.State, g.Members, &g.Lag}
+		lag := fmt.Sprint(g.Lag)
+		if g.Hidden > 0 {
+			s.Lag, lag = nil, "?"
+		}
+		items = append(items, s)
+		t.Add("%s\t%s\t%s\t%d\t%s", cli.Printable(s.Group), s.Type, s.State, s.Members, lag)
+	}
+	return a.PrintList(t.String(), items)
+}
+
+func (a *app) deleteGroupCommand() *cobra.Command {
+	var topic string
+	var yes bool
+	cmd := &cobra.Command{
+		Use: "delete <group>", Aliases: []string{"rm"}, Short: "Delete a group without members, or its offsets in a topic",
+		Example: `  zue-client group delete billing
+  zue-client group delete billing --topic orders`,
+		Args: cli.WantArgs("group"), ValidArgsFunction: cli.Positions(a.GroupNames()),
+		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
+			group, what := args[0], "group "+args[0]
+			if cmd.Flags().Changed("topic") {
+				what = fmt.Sprintf("the offsets of %s in topic %s", what, topic)
+			}
+			if err := a.Confirm(cmd.Context(), s, yes, "delete "+what); err != nil {
+				return err
+			}
+			return a.withLeader(cmd.Context(), s, func(ctx context.Context, c *client.Client) (err error) {
+				if cmd.Flags().Changed("topic") {
+					err = c.DeleteGroupOffsets(ctx, group, topic)
+				} else {
+					err = c.DeleteGroup(ctx, group)
+				}
+				if err != nil {
+					return err
+				}
+				return a.Print("deleted "+cli.Printable(what)+"\n", map[string]any{"group": group})
+			})
+		}),
+	}
+	cmd.Flags().StringVarP(&topic, "topic", "t", "", "delete only the offsets in the topic with this `name`")
+	cli.AddYes(cmd, &yes)
+	cli.CompleteFlag(cmd, "topic", a.TopicNames())
+	return cmd
+}

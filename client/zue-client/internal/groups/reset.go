@@ -1,0 +1,177 @@
+package groups
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
+	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/net/wire"
+)
+
+// resetOptions are the flags of "group reset".
+type resetOptions struct {
+	api.Reset
+	shift  int64
+	toFile string
+}
+
+func (a *app) resetGroupCommand() *cobra.Command {
+	var o resetOptions
+	cmd := a.admin(&cobra.Command{
+		Use:     "reset <group> [<topic>...] {--to <place> | --shift <number> | --to-group <group> | --to-file <file>}",
+		Aliases: []string{"seek"},
+		Short:   "Let a group without members continue at another place",
+		Long: `reset changes the offsets that <group> has committed, and prints the old and the new ones. The group must have no members.
+Without <topic>, reset changes the topics in which the group has offsets, or those of the other group or the file.
+
+It refuses an offset that a partition does not have. --shift and --to-group stop at the first offset and at the end.
+
+The offset of a share group is its first one that is not done. After a reset, the group delivers all records from the new
+offset on, also those that were done. It must have no locked records.`,
+		Example: `  zue-client group reset billing orders --to earliest
+  zue-client group reset billing --to 2h --dry-run
+  zue-client group reset billing orders --partition 2 --to 500
+  zue-client group reset billing --shift -100
+  zue-client group reset billing-v2 --to-group billing --create`,
+		Args: cli.AtLeast("group"),
+		PreRunE: func(cmd *cobra.Command, _ []string) (err error) {
+			if err = o.complete(cmd); err == nil && o.toFile != "" {
+				o.Offsets, err = a.readOffsets(cmd.Context(), o.toFile) // before --timeout begins
+			}
+			return err
+		},
+		ValidArgsFunction: func(cmd *cobra.Command, args []string, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
+			if len(args) == 0 {
+				return a.GroupNames().Complete(cmd, nil, prefix)
+			}
+			return a.TopicNames().Complete(cmd, args[1:], prefix)
+		},
+	}, func(ctx context.Context, c *client.Client, args []string) error {
+		o.Group, o.Topics = args[0], args[1:]
+		return a.resetGroup(ctx, c, o.Reset)
+	})
+	flags := cmd.Flags()
+	flags.StringVar(&o.To, "to", "", "`place`: earliest, latest, an offset, a time such as 2026-01-05T10:00:00Z, or 2h for two hours ago")
+	flags.Int64Var(&o.shift, "shift", 0, "move each committed offset by this `number`; a negative one goes back")
+	flags.StringVar(&o.ToGroup, "to-group", "", "take the offsets of this `group`")
+	flags.StringVar(&o.toFile, "to-file", "", "take the offsets from this `file`, whose lines are: topic partition offset; - is standard input")
+	flags.Int32SliceVarP(&o.Partitions, "partition", "p", nil, "change only the partitions with these `numbers`, such as 2 or 0,3")
+	flags.Lookup("partition").DefValue = "" // not shown in the help
+	flags.BoolVar(&o.DryRun, "dry-run", false, "only print the offsets")
+	flags.BoolVar(&o.Create, "create", false, "create the group if it does not exist")
+	flags.BoolVar(&o.Share, "share", false, "with --create, create a share group")
+	cli.CompleteFlag(cmd, "to", cli.Words("earliest", "latest"))
+	cli.CompleteFlag(cmd, "to-group", a.GroupNames())
+	return cmd
+}
+
+// complete checks the flags, and turns them into the argument of the operation.
+func (o *resetOptions) complete(cmd *cobra.Command) error {
+	ways := slices.DeleteFunc([]string{"to", "shift", "to-group", "to-file"}, func(flag string) bool { return !cmd.Flags().Changed(flag) })
+	if len(ways) != 1 || cmd.Flags().Lookup(ways[0]).Value.String() == "" {
+		return program.Usagef("needs exactly one of --to, --shift, --to-group and --to-file")
+	}
+	if err := cli.Needs(cmd, "share", "create"); err != nil {
+		return err
+	}
+	if ways[0] == "shift" {
+		o.Shift = &o.shift
+	}
+	_, notAnOffset := strconv.ParseUint(o.To, 10, 63)
+	if notAnOffset == nil || slices.Contains([]string{"", api.Earliest, api.Latest, "start", "end"}, o.To) {
+		return nil
+	}
+	at, err := units.ParseTime(o.To) // here, because the server does not know the user's time zone
+	if err != nil {
+		return program.Usagef("--to %q: must be earliest, latest, an offset, a time such as 2026-01-05T10:00:00Z, or a duration before now such as 2h", o.To)
+	}
+	o.To = at.UTC().Format(time.RFC3339Nano)
+	return nil
+}
+
+// resetOffset is a partition in the output of reset. Old is -1 if the group has committed no offset.
+type resetOffset struct {
+	Topic     string `json:"topic"`
+	Partition int32  `json:"partition"`
+	Old       int64  `json:"old"`
+	New       int64  `json:"new"`
+}
+
+func (a *app) resetGroup(ctx context.Context, c *client.Client, r api.Reset) error {
+	result, err := c.ResetGroup(ctx, r)
+	switch {
+	case errors.Is(err, client.ErrMaybeApplied), cli.IsCode(err, wire.CodeGroupNotEmpty):
+		return err
+	case cli.IsCode(err, wire.CodeUnknownGroup) && !r.Create:
+		if _, missing := c.Group(ctx, r.Group); missing == nil { // the refusal is about --to-group
+			return err
+		}
+		return fmt.Errorf("%w; --create creates it", plainRefusal(err))
+	case err != nil:
+		return fmt.Errorf("nothing was changed: %w", plainRefusal(err))
+	}
+	if result.HasMembers {
+		a.Warn("group %q has members: stop them first", r.Group)
+	}
+	if r.DryRun {
+		defer a.Warn("dry run: nothing was changed")
+	}
+	var t cli.Table
+	var items []any
+	t.Add("topic\tpartition\told\tnew")
+	for _, o := range result.Offsets {
+		item := resetOffset{o.Topic, o.Partition, -1, int64(o.To)}
+		if o.From != nil {
+			item.Old = int64(*o.From)
+		}
+		items = append(items, item)
+		t.Add("%s\t%d\t%s\t%d", cli.Printable(o.Topic), o.Partition, offsetOrNone(item.Old), o.To)
+	}
+	return a.PrintList(t.String(), items)
+}
+
+// readOffsets reads the file of --to-file. Fields are separated by spaces, as for rpk, or by commas, as for kafka-consumer-groups.
+func (a *app) readOffsets(ctx context.Context, path string) (offsets []api.NewOffset, err error) {
+	var content []byte
+	if path == "-" {
+		content, err = io.ReadAll(program.Interruptible(ctx, a.Stdin))
+	} else {
+		content, err = os.ReadFile(program.FromCaller(path))
+	}
+	if err != nil {
+		return nil, fmt.Errorf("--to-file: %w", err)
+	}
+	for i, line := range strings.Split(string(content), "\n") {
+		fields := strings.Fields(strings.ReplaceAll(line, ",", " "))
+		if len(fields) == 0 {
+			continue
+		}
+		invalid := fmt.Errorf("--to-file: line %d: must be a topic, a partition and an offset, such as: orders 0 500", i+1)
+		if len(fields) != 3 {
+			return nil, invalid
+		}
+		partition, badPartition := strconv.ParseUint(fields[1], 10, 31)
+		offset, badOffset := strconv.ParseUint(fields[2], 10, 63)
+		if badPartition != nil || badOffset != nil {
+			return nil, invalid
+		}
+		offsets = append(offsets, api.NewOffset{Topic: fields[0], Partition: int32(partition), Offset: offset})
+	}
+	if len(offsets) == 0 {
+		return nil, errors.New("--to-file: has no offsets")
+	}
+	return offsets, nil
+}

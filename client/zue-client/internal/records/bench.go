@@ -1,0 +1,337 @@
+package records
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/HdrHistogram/hdrhistogram-go"
+	"github.com/spf13/cobra"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
+	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/wire"
+)
+
+// bench holds the settings of a benchmark.
+type bench struct {
+	Work     string  `json:"work"`
+	Size     int     `json:"size_bytes"`
+	Clients  int     `json:"clients"`
+	Pipeline int     `json:"pipeline"`
+	Rate     float64 `json:"rate_per_second"`  // 0: closed loop
+	Topics   int     `json:"topics,omitempty"` // number of topics to create and use; 0: those of the selection
+	of       *cli.Selection
+	Duration time.Duration `json:"-"`
+}
+
+func (a *app) benchCommand() *cobra.Command {
+	b := bench{Size: 100, Duration: 5 * time.Second}
+	cmd := &cobra.Command{
+		Use:   "bench",
+		Short: "Measure throughput and latency",
+		Long: `bench measures throughput and latency. It appends to the log, so use a test server.
+
+With --topics, it first creates that many topics, bench-0, bench-1 and so on, and appends each record to a
+random one. With other types of work, each client uses one partition.`,
+		Example: `  zue-client bench
+  zue-client bench --topics 1000
+  zue-client bench --work produce --clients 1 --size 1024`,
+		Args: cli.WantArgs(),
+		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
+			if err := b.validate(); err != nil {
+				return program.Usagef("%w", err)
+			}
+			return a.bench(cmd.Context(), s, b)
+		}),
+	}
+	b.of = cli.AddSelection(cmd, "all")
+	flags := cmd.Flags()
+	flags.IntVar(&b.Topics, "topics", 0, "`number` of topics to create and use (default none: use --topic)")
+	flags.StringVar(&b.Work, "work", "append", "`type` of requests: append (single records), produce (batches), read")
+	flags.Var(cli.SizeFlag(&b.Size), "size", "size of the value of a record")
+	flags.IntVar(&b.Clients, "clients", 64, "`number` of connections")
+	flags.IntVar(&b.Pipeline, "pipeline", 1, "`number` of requests in flight on each connection")
+	flags.Float64Var(&b.Rate, "rate", 0, "`records` per second to append or read (default as many as possible)")
+	flags.Var(cli.DurationFlag(&b.Duration), "duration", "length of the benchmark")
+	cli.CompleteFlag(cmd, "topic", a.TopicNames())
+	return cmd
+}
+
+func (b *bench) validate() error {
+	var errs []error
+	check := func(ok bool, flag string, value any, must string) {
+		if !ok {
+			errs = append(errs, fmt.Errorf("--%s %v: must be %s", flag, value, must))
+		}
+	}
+	check(b.Work == "append" || b.Work == "produce" || b.Work == "read", "work", b.Work, "append, produce or read")
+	check(b.Size >= 0 && b.Size <= maxBatchBytes, "size", b.Size, fmt.Sprintf("between 0 and %d", maxBatchBytes))
+	check(b.Clients >= 1, "clients", b.Clients, "at least 1")
+	check(b.Pipeline >= 1, "pipeline", b.Pipeline, "at least 1")
+	check(b.Topics >= 0, "topics", b.Topics, "0 or more")
+	if b.Topics > 0 && b.of.Given() {
+		errs = append(errs, errors.New("--topics replaces --topic and --partition: omit them"))
+	}
+	check(b.Rate >= 0, "rate", b.Rate, "0 or more")
+	check(b.Duration > 0, "duration", b.Duration, "more than 0")
+	return errors.Join(errs...)
+}
+
+// meter collects the latencies of one worker.
+type meter struct {
+	times  *hdrhistogram.Histogram // in ns
+	failed uint64
+	err    error // the first error
+}
+
+func newMeter() *meter { return &meter{times: hdrhistogram.New(1000, int64(10*time.Minute), 3)} }
+
+// add records the result of an operation, and its latency since began.
+func (m *meter) add(began time.Time, err error) {
+	if err != nil {
+		m.failed++
+		if m.err == nil {
+			m.err = err
+		}
+		return
+	}
+	_ = m.times.RecordValue(int64(min(max(time.Since(began), 1000), 10*time.Minute))) // never fails: the value is in range
+}
+
+// pacer tells a worker when to start each operation.
+type pacer struct {
+	next  time.Time
+	step  time.Duration // between two starts; 0: start when the operation before has ended
+	until time.Time
+}
+
+// wait waits for the next start, and returns its scheduled time, so that latencies include the delay of an operation
+// that starts late. It returns false at the end of the benchmark.
+func (p *pacer) wait(ctx context.Context) (time.Time, bool) {
+	now := time.Now()
+	if p.step == 0 {
+		return now, now.Before(p.until) && ctx.Err() == nil
+	}
+	at := p.next
+	p.next = at.Add(p.step)
+	if d := at.Sub(now); d > 0 {
+		_ = cli.Pause(ctx, d) // the result checks ctx
+	}
+	return at, at.Before(p.until) && ctx.Err() == nil
+}
+
+// bench runs a benchmark and prints its result.
+func (a *app) bench(ctx context.Context, s cli.Server, b bench) error {
+	clients := make([]*client.Client, b.Clients)
+	dial := a.DialLeader
+	if b.Work == "read" {
+		dial = a.Dial
+	}
+	for i := range clients {
+		c, err := dial(ctx, s, client.Options{NoRetry: true})
+		if err != nil {
+			return err
+		}
+		defer c.Close()
+		clients[i] = c
+	}
+	workers := b.Clients
+	if b.Work != "produce" {
+		workers *= b.Pipeline
+	}
+	partitions, err := a.benchPartitions(ctx, clients[0], b)
+	if err != nil {
+		return err
+	}
+	var ends []uint64
+	if b.Work == "read" {
+		partitions = partitions[:min(len(partitions), workers)]
+		if ends, err = a.benchEnds(ctx, partitions); err != nil {
+			return err
+		}
+	}
+	meters := make([]*meter, workers)
+	began := time.Now()
+	var wg sync.WaitGroup
+	for i := range meters {
+		meters[i] = newMeter()
+		p := pacer{until: began.Add(b.Duration)}
+		if b.Rate > 0 {
+			p.step = time.Duration(float64(time.Second) * float64(workers) / b.Rate)
+			p.next = began.Add(p.step * time.Duration(i) / time.Duration(workers))
+		}
+		w := worker{client: clients[i%b.Clients], partitions: partitions, ends: ends, number: i, pacer: p, meter: meters[i]}
+		wg.Go(func() { w.work(ctx, a, b) })
+	}
+	wg.Wait()
+	took := time.Since(began)
+	all := newMeter()
+	for _, m := range meters {
+		all.times.Merge(m.times)
+		all.failed += m.failed
+		if all.err == nil {
+			all.err = m.err
+		}
+	}
+	if err := a.printBench(b, all, took); err != nil {
+		return err
+	}
+	if all.err != nil {
+		return fmt.Errorf("%s failed, the first with: %w", units.Count(all.failed, "request"), all.err)
+	}
+	return ctx.Err()
+}
+
+// benchPartitions returns the partitions to use. It creates the topics of --topics.
+func (a *app) benchPartitions(ctx context.Context, c *client.Client, b bench) ([]*client.Partition, error) {
+	if b.Topics == 0 {
+		_, partitions, err := b.of.Partitions(a.Limit(ctx), c)
+		return partitions, err
+	}
+	names := make([]string, b.Topics)
+	wanted := make(map[string]bool, b.Topics)
+	for i := range names {
+		names[i] = fmt.Sprintf("bench-%d", i)
+		wanted[names[i]] = true
+	}
+	for step := range slices.Chunk(names, cli.TopicStep) {
+		err := c.CreateTopics(a.Limit(ctx), 1, step...)
+		refused, _ := errors.AsType[client.TopicErrors](err)
+		for _, r := range refused {
+			if r.Err.Code != wire.CodeTopicExists { // otherwise an earlier benchmark has created it
+				return nil, refused
+			}
+		}
+		if err != nil && refused == nil {
+			return nil, err
+		}
+	}
+	var partitions []*client.Partition
+	for topic, err := range c.Topics(a.Limit(ctx)) {
+		if err != nil {
+			return nil, err
+		}
+		if wanted[topic.Name()] {
+			partitions = append(partitions, topic.Partitions()[0])
+		}
+	}
+	return partitions, nil
+}
+
+// benchEnds returns the end offsets of partitions, none of which may be empty.
+func (a *app) benchEnds(ctx context.Context, partitions []*client.Partition) ([]uint64, error) {
+	ctx = a.Limit(ctx)
+	ends := make([]uint64, len(partitions))
+	for i, p := range partitions {
+		end, err := p.Barrier(ctx)
+		if err != nil {
+			return nil, err
+		}
+		if end == 0 {
+			return nil, fmt.Errorf("%s is empty: append records before you read", p)
+		}
+		ends[i] = end
+	}
+	return ends, nil
+}
+
+// worker runs one part of a benchmark.
+type worker struct {
+	client     *client.Client
+	partitions []*client.Partition // looked up by any client
+	ends       []uint64            // their end offsets, for reading
+	number     int                 // for work with one partition, it is the one at this index, modulo their number
+	pacer      pacer
+	meter      *meter
+}
+
+// work stops at the first error.
+func (w *worker) work(ctx context.Context, a *app, b bench) {
+	value := make([]byte, b.Size)
+	n := len(w.partitions)
+	own := w.partitions[w.number%n].Via(w.client)
+	if b.Work == "produce" {
+		w.produce(ctx, a, b, own, value)
+		return
+	}
+	for began, more := w.pacer.wait(ctx); more && w.meter.err == nil; began, more = w.pacer.wait(ctx) {
+		op, cancel := context.WithTimeout(ctx, a.Timeout)
+		var err error
+		if b.Work == "read" {
+			_, err = own.Read(op, rand.Uint64N(w.ends[w.number%n]))
+			if cli.IsCode(err, wire.CodeInvalidOffset) || cli.IsCode(err, wire.CodeRecordNotFound) {
+				err = nil // the record was removed, and the server has looked for it
+			}
+		} else {
+			p := own
+			if n > 1 {
+				p = w.partitions[rand.IntN(n)].Via(w.client)
+			}
+			_, err = p.Append(op, nil, value)
+		}
+		cancel()
+		w.meter.add(began, err)
+	}
+}
+
+// produce appends with a producer. Only the producer's callbacks use the meter, until the producer is closed.
+func (w *worker) produce(ctx context.Context, a *app, b bench, p *client.Partition, value []byte) {
+	producer, err := p.Producer(client.ProducerOptions{MaxInFlight: b.Pipeline, StopOnError: true, Timeout: a.Timeout})
+	if err != nil {
+		w.meter.add(time.Time{}, err)
+		return
+	}
+	for began, more := w.pacer.wait(ctx); more; began, more = w.pacer.wait(ctx) {
+		if err = producer.Send(ctx, client.Record{Value: value}, func(_ uint64, err error) { w.meter.add(began, err) }); err != nil {
+			break
+		}
+	}
+	_ = producer.Close() // never fails
+	if err != nil {
+		w.meter.add(time.Time{}, err)
+	}
+}
+
+// benchQuantiles are the printed percentiles.
+var benchQuantiles = []float64{50, 90, 99, 99.9, 99.99}
+
+func (a *app) printBench(b bench, m *meter, took time.Duration) error {
+	n := m.times.TotalCount()
+	rate := float64(n) / took.Seconds()
+	micros := map[string]float64{"mean": m.times.Mean() / 1e3, "max": float64(m.times.Max()) / 1e3}
+	for _, q := range benchQuantiles {
+		micros[fmt.Sprintf("p%v", q)] = float64(m.times.ValueAtQuantile(q)) / 1e3
+	}
+	result := struct {
+		bench
+		Seconds    float64            `json:"seconds"`
+		Operations int64              `json:"operations"`
+		Failed     uint64             `json:"failed"`
+		PerSecond  float64            `json:"per_second"`
+		Bytes      float64            `json:"bytes_per_second"`
+		Micros     map[string]float64 `json:"latency_us"`
+	}{b, took.Seconds(), n, m.failed, rate, rate * float64(b.Size), micros}
+	var t cli.Table
+	loop := "closed loop"
+	if b.Rate > 0 {
+		loop = fmt.Sprintf("open loop, target %.0f records/s", b.Rate)
+	}
+	if b.Topics > 0 {
+		loop += ", " + units.Count(b.Topics, "topic")
+	}
+	t.Add("work\t%s, %s, %s, pipeline %d, %s", b.Work, units.Size(b.Size), units.Count(b.Clients, "client"), b.Pipeline, loop)
+	t.Add("records\t%d in %s, %d failed", n, units.Duration(took), m.failed)
+	t.Add("throughput\t%.0f records/s, %s/s", rate, units.Size(int64(rate*float64(b.Size))))
+	for _, q := range benchQuantiles {
+		t.Add("p%v\t%v", q, time.Duration(m.times.ValueAtQuantile(q)).Round(time.Microsecond))
+	}
+	t.Add("max\t%v", time.Duration(m.times.Max()).Round(time.Microsecond))
+	return a.Print(t.String(), result)
+}

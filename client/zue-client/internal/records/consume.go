@@ -1,0 +1,323 @@
+package records
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"sync/atomic"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
+	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/progress"
+	"github.com/zue-log/zue/internal/recordtext"
+	"github.com/zue-log/zue/net/wire"
+)
+
+// consumeOptions are the flags of consume and get.
+type consumeOptions struct {
+	all        bool  // the whole log
+	partitions []int // nil: all
+
+	from, to     uint64
+	hasFrom      bool
+	since, until time.Time // zero: no limit
+	key          []byte    // nil: any
+	last, count  uint64    // math.MaxUint64: all
+	follow       bool
+	group        string
+
+	format func(dst []byte, r *recordtext.Record) []byte
+}
+
+// everything returns the options without limits.
+func everything() consumeOptions {
+	return consumeOptions{to: math.MaxUint64, last: math.MaxUint64, count: math.MaxUint64}
+}
+
+const formatHelp = `Standard output has only the values, each with a line feed. --json prints whole records, which "produce --json" reads.
+With --json-values, it prints values such as {"order":1} as JSON instead of as strings.
+--format takes a template with escapes, such as \n, and these placeholders:
+
+` + recordtext.Placeholders
+
+func (a *app) consumeCommand() *cobra.Command {
+	o := everything()
+	cmd := &cobra.Command{
+		Use:   "consume {<topic>... | --all}",
+		Short: "Print the records of topics, in the order of the log",
+		Long: `consume prints the records of all partitions of the topics, in the order in which they were appended, and ends.
+With --follow, it then waits for new records. It prints only committed records, and says if retention has removed
+records before it could read them.
+
+With --group, consume joins a consumer group, reads the partitions that it gets from the group's offsets on, and commits
+what it has printed. A new group starts with the first records. If other members use the consumer protocol, add --follow,
+because they hand over partitions only after consume has joined.
+
+` + formatHelp,
+		Example: `  zue-client consume orders
+  zue-client consume orders --last 10 --follow
+  zue-client consume orders --since 2h --until 2026-01-05T10:00:00Z --key 17
+  zue-client consume orders payments --format '%t/%p@%o %k %v\n'
+  zue-client consume orders payments --group billing`,
+		Args: func(_ *cobra.Command, args []string) error {
+			if o.all == (len(args) > 0) {
+				return program.Usagef("needs either topics or --all")
+			}
+			return nil
+		},
+		ValidArgsFunction: a.TopicNames().Complete,
+		PreRunE:           func(cmd *cobra.Command, _ []string) error { return o.read(cmd, a.JSON) },
+		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
+			return a.consume(cmd.Context(), s, args, o)
+		}),
+	}
+	o.addFlags(cmd)
+	flags := cmd.Flags()
+	flags.BoolVar(&o.all, "all", false, "read all topics, as an administrator; --from and --to are global offsets then")
+	flags.Uint64VarP(&o.from, "from", "o", 0, "start at this `offset` of the partition (default the first)")
+	flags.Uint64Var(&o.to, "to", o.to, "stop before this `offset` of the partition")
+	flags.Var(cli.TimeFlag(&o.since), "since", "only records with this time or a later one: 2026-01-05T10:00:00Z, 2026-01-05, or 2h for two hours ago")
+	flags.Var(cli.TimeFlag(&o.until), "until", "only records with an earlier time")
+	flags.StringP("key", "k", "", "only records with this `key`")
+	flags.Uint64Var(&o.last, "last", o.last, "only the last `number` of records, of all partitions together")
+	flags.Uint64VarP(&o.count, "count", "n", o.count, "stop after this `number` of records")
+	flags.BoolVarP(&o.follow, "follow", "F", false, "wait for new records until Ctrl-C; with --last 0, print only those")
+	flags.StringVarP(&o.group, "group", "g", "", "read as a member of the consumer group with this `name`")
+	for _, flag := range []string{"to", "last", "count"} {
+		flags.Lookup(flag).DefValue = "0" // not shown in the help
+	}
+	cli.CompleteFlag(cmd, "group", a.GroupNames())
+	return cmd
+}
+
+// addFlags adds the flags that consume and get share.
+func (o *consumeOptions) addFlags(cmd *cobra.Command) {
+	cmd.Flags().IntSliceVarP(&o.partitions, "partition", "p", nil, "read only the partitions with these `numbers`, such as 2 or 0,3")
+	cmd.Flags().Bool("json-values", false, "with --json: print values that are JSON as JSON, and not as strings")
+	cmd.Flags().StringP("format", "f", `%v\n`, "`template` for each record")
+	cmd.Flags().Lookup("format").DefValue = "" // the help would show it with other escapes
+}
+
+// read checks the flags, and sets the options that need parsing.
+func (o *consumeOptions) read(cmd *cobra.Command, json bool) error {
+	flags := cmd.Flags()
+	if err := cmp.Or(
+		cli.Exclusive(cmd, "json", "format"), cli.Exclusive(cmd, "all", "partition"), cli.Exclusive(cmd, "follow", "to", "until"),
+		cli.Exclusive(cmd, "group", "all", "partition", "from", "to", "since", "until", "key", "last"),
+		cli.Needs(cmd, "json-values", "json"),
+	); err != nil {
+		return err
+	}
+	switch {
+	case o.to < o.from:
+		return program.Usagef("--to %d: must not be less than --from %d", o.to, o.from)
+	case !o.until.IsZero() && o.until.Before(o.since):
+		return program.Usagef("--until: must not be before --since")
+	case flags.Changed("group") && o.group == "":
+		return program.Usagef(`--group "": must not be empty`)
+	case flags.Changed("key"):
+		o.key = []byte(flags.Lookup("key").Value.String())
+	}
+	text := flags.Lookup("format").Value.String()
+	template, err := recordtext.ParseTemplate(text)
+	if err != nil {
+		return program.Usagef("--format '%s': %w", text, err)
+	}
+	o.hasFrom, o.format = flags.Changed("from"), template.Append
+	if json {
+		values := recordtext.TextValues
+		if cli.Given(cmd, "json-values") {
+			values = recordtext.JSONValues
+		}
+		o.format = func(dst []byte, r *recordtext.Record) []byte { return recordtext.AppendJSON(dst, r, values) }
+	}
+	return nil
+}
+
+// wants reports whether the current record of a tail passes the filters.
+func (o *consumeOptions) wants(t *client.Tail) bool {
+	r := t.Record()
+	switch {
+	case o.key != nil && (r.Key == nil || !bytes.Equal(r.Key, o.key)):
+		return false
+	case o.all && (t.Partition().Topic() == "" || wire.ReservedTopic(t.Partition().Topic())): // a deleted topic, or the server's own
+		return false
+	case !o.since.IsZero() && time.UnixMilli(r.Timestamp).Before(o.since):
+		return false
+	}
+	return o.until.IsZero() || time.UnixMilli(r.Timestamp).Before(o.until)
+}
+
+const (
+	// outputBuffer is the number of bytes that consume gathers for one write.
+	outputBuffer = 64 << 10
+	// FetchBytes is the size of the records in one fetch.
+	FetchBytes = 2 << 20
+)
+
+// consumer is one run of consume or get.
+type consumer struct {
+	app     *app
+	client  *client.Client
+	options consumeOptions
+	output  io.Writer // for the records
+	cluster string    // the cluster's id; after a restore, the offsets belong to other records
+	printed uint64
+	read    atomic.Uint64 // records, with the unprinted ones
+
+	warnedOfTransaction bool
+}
+
+// dialConsumer connects to the cluster. The caller must close the consumer's client.
+func (a *app) dialConsumer(ctx context.Context, s cli.Server, o consumeOptions) (*consumer, error) {
+	cl, err := a.Dial(ctx, s, client.Options{})
+	if err != nil {
+		return nil, err
+	}
+	st, err := cl.Status(a.Limit(ctx))
+	if err != nil {
+		cl.Close()
+		return nil, err
+	}
+	c := &consumer{app: a, client: cl, options: o, output: &interruptibleWriter{ctx: ctx, w: a.Stdout}}
+	if st.Cluster != nil {
+		c.cluster = st.Cluster.ID
+	}
+	return c, nil
+}
+
+func (a *app) consume(ctx context.Context, s cli.Server, names []string, o consumeOptions) error {
+	c, err := a.dialConsumer(ctx, s, o)
+	if err != nil {
+		return err
+	}
+	defer c.client.Close()
+	open, release := whileRead(ctx, a.Stdout)
+	defer release()
+	if o.group != "" {
+		err = c.printForGroup(open, s, names)
+	} else {
+		err = c.printTopics(open, names)
+	}
+	switch cause := context.Cause(open); {
+	case !errors.Is(err, context.Canceled):
+		return err
+	case errors.Is(cause, cli.ErrOutputClosed):
+		return cause
+	case ctx.Err() != nil && o.follow:
+		return nil // Ctrl-C is the normal end
+	}
+	return err
+}
+
+func (c *consumer) printTopics(ctx context.Context, names []string) error {
+	src, err := c.find(ctx, names)
+	if err != nil {
+		return err
+	}
+	if c.options.last != math.MaxUint64 {
+		if err := c.seekLast(ctx, src); err != nil {
+			return err
+		}
+	}
+	return c.print(ctx, src, nil)
+}
+
+// print prints the records of a source, and advances its ranges. It flushes the output before each wait for the server, and at the end.
+// After each successful flush, it calls flushed, which may be nil.
+func (c *consumer) print(ctx context.Context, src *source, flushed func() error) error {
+	if c.printed == c.options.count {
+		return nil
+	}
+	if !c.options.follow && !mayReachScreen(c.app.Stdout) { // otherwise the bar would mix with the records
+		before := c.read.Load()
+		defer progress.Start(c.app.Stderr, "consuming", "records", int64(src.offsets()), func() int64 { return int64(c.read.Load() - before) })()
+	}
+	var out []byte
+	var failed error // of the output
+	write := func() {
+		if len(out) > 0 && failed == nil {
+			_, failed = c.output.Write(out)
+		}
+		out = out[:0]
+	}
+	flush := func() error {
+		write()
+		if failed != nil || flushed == nil {
+			return cli.OutputError(failed)
+		}
+		return flushed()
+	}
+	var record recordtext.Record
+	err := c.scan(ctx, src, c.options.follow, flush, func(t *client.Tail, _ int, _ uint64) bool {
+		record = recordOf(t)
+		out = c.options.format(out, &record)
+		if len(out) >= outputBuffer {
+			write()
+		}
+		c.printed++
+		return failed == nil && c.printed < c.options.count
+	})
+	return cmp.Or(flush(), err) // the records that arrived before a failure are printed, too
+}
+
+func recordOf(t *client.Tail) recordtext.Record {
+	return recordtext.Record{Record: t.Record(), Topic: t.Partition().Topic(), Partition: t.Partition().Index()}
+}
+
+func (a *app) getCommand() *cobra.Command {
+	o := everything()
+	cmd := &cobra.Command{
+		Use:   "get <topic> <key>",
+		Short: "Print the last value of a key",
+		Long: `get prints the value of the last record with <key>. The exit code is 1 if there is none, or if it is a tombstone.
+
+Producers choose partitions in different ways, so get searches all partitions, from their ends. In a large topic,
+--partition saves time.
+
+` + formatHelp,
+		Example: `  zue-client get customers 17
+  zue-client get invoices 17 --format %v > invoice.pdf`,
+		Args: cli.WantArgs("topic", "key"), ValidArgsFunction: cli.Positions(a.TopicNames()),
+		PreRunE: func(cmd *cobra.Command, _ []string) error { return o.read(cmd, a.JSON) },
+		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
+			o.key = []byte(args[1])
+			return a.get(cmd.Context(), s, args[0], o)
+		}),
+	}
+	o.addFlags(cmd)
+	return cmd
+}
+
+func (a *app) get(ctx context.Context, s cli.Server, topic string, o consumeOptions) error {
+	c, err := a.dialConsumer(ctx, s, o)
+	if err != nil {
+		return err
+	}
+	defer c.client.Close()
+	src, err := c.find(ctx, []string{topic})
+	if err != nil {
+		return err
+	}
+	stopProgress := a.StartCounter("searching", "records", &c.read)
+	found, err := findLast(ctx, c, src, 1, func(t *client.Tail, _ int, _ uint64) recordtext.Record { return recordOf(t) })
+	stopProgress()
+	switch {
+	case err != nil:
+		return err
+	case len(found) == 0:
+		return fmt.Errorf("topic %q has no record with key %q", topic, o.key)
+	case found[0].Value == nil:
+		return fmt.Errorf("key %q was deleted: offset %d of %s/%d is a tombstone", o.key, found[0].Offset, topic, found[0].Partition)
+	}
+	_, err = c.output.Write(o.format(nil, &found[0]))
+	return cli.OutputError(err)
+}

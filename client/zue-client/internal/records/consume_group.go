@@ -1,0 +1,265 @@
+package records
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
+)
+
+// With --group, a Kafka client is the member of the group, and commits. It fetches nothing, because only Zue's protocol has the order of the log.
+
+const (
+	// commitInterval is the time between two commits while records are printed.
+	commitInterval = time.Second
+	// sessionTimeout is how long a group waits for a consume that was killed, or whose output is blocked.
+	sessionTimeout = 10 * time.Second
+)
+
+// groupMember passes the events of a Kafka client to the goroutine that prints.
+type groupMember struct {
+	ctx      context.Context // ends when the member leaves
+	assigned chan *assignment
+	failed   chan error  // capacity 1
+	current  *assignment // belongs to the client's callbacks, which are not concurrent
+}
+
+// assignment has all partitions of the member in one generation of the group.
+type assignment struct {
+	partitions map[string][]int32
+	ctx        context.Context // ends when the group takes them back
+	revoke     context.CancelFunc
+	released   chan struct{} // closed after the last commit
+}
+
+// options returns the options of the Kafka client. The balancers are eager ones, so each assignment is complete.
+func (m *groupMember) options(group string, topics []string) []kgo.Opt {
+	fetchNothing := func(context.Context, map[string]map[int32]kgo.Offset) (map[string]map[int32]kgo.Offset, error) {
+		return nil, nil
+	}
+	return []kgo.Opt{
+		kgo.ConsumerGroup(group), kgo.ConsumeTopics(topics...), kgo.Balancers(kgo.RangeBalancer(), kgo.RoundRobinBalancer(), kgo.StickyBalancer()),
+		kgo.DisableAutoCommit(), kgo.AdjustFetchOffsetsFn(fetchNothing), kgo.RequestRetries(20), kgo.MetadataMaxAge(10 * time.Second),
+		kgo.SessionTimeout(sessionTimeout), kgo.RebalanceTimeout(sessionTimeout), kgo.HeartbeatInterval(time.Second), kgo.WithHooks(m),
+		kgo.OnPartitionsAssigned(m.onAssigned), kgo.OnPartitionsRevoked(m.onRevoked), kgo.OnPartitionsLost(m.onRevoked),
+	}
+}
+
+func (m *groupMember) onAssigned(_ context.Context, _ *kgo.Client, partitions map[string][]int32) {
+	a := &assignment{partitions: partitions, released: make(chan struct{})}
+	a.ctx, a.revoke = context.WithCancel(m.ctx)
+	select {
+	case m.assigned <- a:
+		m.current = a
+	case <-m.ctx.Done():
+	}
+}
+
+func (m *groupMember) onRevoked(context.Context, *kgo.Client, map[string][]int32) {
+	if a := m.current; a != nil {
+		a.revoke()
+		<-a.released
+	}
+}
+
+// OnGroupManageError implements kgo.HookGroupManageError. The client joins again afterwards.
+func (m *groupMember) OnGroupManageError(err error) {
+	select {
+	case m.failed <- err:
+	default:
+	}
+}
+
+// mayRejoin reports whether a member can go on after an error. It waits for a cluster that is down only if follow is set.
+func mayRejoin(err error, follow bool) bool {
+	refusal, refused := errors.AsType[*kerr.Error](err)
+	if !refused || refusal.Retriable {
+		return follow
+	}
+	return refusal == kerr.UnknownMemberID || refusal == kerr.IllegalGeneration || refusal == kerr.RebalanceInProgress
+}
+
+// isUnreachable reports whether a node has not answered.
+func isUnreachable(err error) bool {
+	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, client.ErrStalled) || errors.As(err, new(*net.OpError))
+}
+
+// printForGroup joins the group, and prints the records of its assignments until one has reached its end.
+func (c *consumer) printForGroup(ctx context.Context, s cli.Server, topics []string) error {
+	o := &c.options
+	if _, err := c.find(ctx, topics); err != nil { // the group would wait for a topic that does not exist
+		return err
+	}
+	membership, leave := context.WithCancel(ctx)
+	defer leave()
+	m := &groupMember{ctx: membership, assigned: make(chan *assignment), failed: make(chan error, 1)}
+	kafka, err := c.app.DialKafka(c.app.Limit(ctx), s, m.options(o.group, topics)...)
+	if err != nil {
+		return err
+	}
+	defer func() {
+		leave()
+		_ = kafka.LeaveGroupContext(c.app.Limit(context.WithoutCancel(ctx))) // otherwise the session expires
+		kafka.Close()
+	}()
+	for {
+		select {
+		case a := <-m.assigned:
+			err := c.printAssigned(a, kafka, topics)
+			close(a.released)
+			if revoked := errors.Is(err, context.Canceled) && ctx.Err() == nil; !revoked {
+				return err
+			}
+		case err := <-m.failed:
+			if !mayRejoin(err, o.follow) {
+				return explainGroup(o.group, err)
+			}
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// printAssigned prints the records of an assignment from the group's offsets on, and commits them.
+func (c *consumer) printAssigned(a *assignment, kafka *kgo.Client, topics []string) error {
+	src, err := c.findAssigned(a, kafka, topics)
+	for c.options.follow && isUnreachable(err) {
+		if err := cli.Pause(a.ctx, cli.ElectionPoll); err != nil {
+			return err
+		}
+		src, err = c.findAssigned(a, kafka, topics)
+	}
+	if err != nil {
+		return err
+	}
+	if len(src.ranges) == 0 && c.options.follow {
+		<-a.ctx.Done()
+		return a.ctx.Err()
+	}
+	if len(src.ranges) == 0 {
+		c.app.Warn("the other members of group %q have all partitions", c.options.group)
+		return nil
+	}
+	// printed follows the ranges only after a flush, so no commit covers an unwritten record.
+	var committed []offsetRange
+	first, printed, due := slices.Clone(src.ranges), slices.Clone(src.ranges), time.Now().Add(commitInterval)
+	commit := func() error {
+		if slices.Equal(printed, committed) {
+			return nil
+		}
+		err := c.commit(a.ctx, kafka, printed)
+		if err == nil {
+			committed = slices.Clone(printed)
+		}
+		return err
+	}
+	err = c.print(a.ctx, src, func() error {
+		copy(printed, src.ranges)
+		if time.Now().Before(due) {
+			return nil
+		}
+		err := commit()
+		due = time.Now().Add(commitInterval)
+		if err == nil || !mayRejoin(err, true) {
+			return err
+		}
+		c.app.Warn("%v", err) // the next commit may succeed, or the assignment ends
+		return nil
+	})
+	if err != nil && !errors.Is(err, context.Canceled) && slices.Equal(printed, first) {
+		return err // the commit would save nothing, and its error would hide this one
+	}
+	failed := commit()
+	if failed != nil && err != nil && mayRejoin(failed, true) {
+		c.app.Warn("%v", failed)
+		return err
+	}
+	return cmp.Or(failed, err)
+}
+
+// findAssigned returns the ranges of the assigned partitions, from the group's offsets on.
+func (c *consumer) findAssigned(a *assignment, kafka *kgo.Client, topics []string) (*source, error) {
+	offsets, err := kadm.NewClient(kafka).FetchOffsets(kadm.RequireStable(c.app.Limit(a.ctx)), c.options.group)
+	if err := cmp.Or(err, offsets.Error()); err != nil {
+		return nil, explainGroup(c.options.group, err)
+	}
+	all, err := c.find(a.ctx, topics)
+	if err != nil {
+		return nil, err
+	}
+	src := &source{topics: topics}
+	for _, r := range all.ranges {
+		topic, index := r.partition.Topic(), int32(r.partition.Index())
+		if !slices.Contains(a.partitions[topic], index) {
+			continue
+		}
+		if o, ok := offsets.Lookup(topic, index); ok && o.At >= 0 {
+			r.from = uint64(o.At)
+		}
+		if r.from > r.end {
+			return nil, fmt.Errorf("group %q has committed offset %d, but %s ends at offset %d: use \"zue-client group reset\"", c.options.group, r.from, &r, r.end)
+		}
+		src.ranges = append(src.ranges, r)
+	}
+	return src, nil
+}
+
+// commit commits the starts of ranges, even if ctx has ended.
+func (c *consumer) commit(ctx context.Context, kafka *kgo.Client, ranges []offsetRange) (err error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.app.Timeout)
+	defer cancel()
+	offsets := map[string]map[int32]kgo.EpochOffset{}
+	for _, r := range ranges {
+		topic := r.partition.Topic()
+		if offsets[topic] == nil {
+			offsets[topic] = map[int32]kgo.EpochOffset{}
+		}
+		offsets[topic][int32(r.partition.Index())] = kgo.EpochOffset{Epoch: -1, Offset: int64(r.from)}
+	}
+	kafka.CommitOffsetsSync(ctx, offsets, func(_ *kgo.Client, _ *kmsg.OffsetCommitRequest, answer *kmsg.OffsetCommitResponse, failed error) {
+		if err = failed; err != nil {
+			return
+		}
+		for _, topic := range answer.Topics {
+			for _, p := range topic.Partitions {
+				err = cmp.Or(err, kerr.ErrorForCode(p.ErrorCode))
+			}
+		}
+	})
+	if err != nil {
+		return fmt.Errorf("group %q may get the last records again: commit: %w", c.options.group, uncertain(err))
+	}
+	return nil
+}
+
+// explainGroup names the group, and says what to do.
+func explainGroup(name string, err error) error {
+	switch {
+	case errors.Is(err, kerr.GroupAuthorizationFailed):
+		return fmt.Errorf("the user may not use group %q: %s", name, cli.HintRights)
+	case errors.Is(err, kerr.InconsistentGroupProtocol):
+		return fmt.Errorf("cannot join group %q: it is a share group, or its members use none of the assignors range, roundrobin and sticky: "+
+			"stop them first, or use another group", name)
+	}
+	return fmt.Errorf("group %q: %w", name, err)
+}
+
+// uncertain marks the error of a change in Kafka's protocol, unless the server has refused it. A coordinator that loses its
+// leadership after the change returns a retriable error.
+func uncertain(err error) error {
+	if refusal, ok := errors.AsType[*kerr.Error](err); ok && !refusal.Retriable {
+		return err
+	}
+	return cli.MaybeApplied(err)
+}

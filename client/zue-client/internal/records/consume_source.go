@@ -1,0 +1,340 @@
+package records
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
+	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/net/wire"
+)
+
+// This file finds and reads the records for consume and get.
+
+// source has the offsets to read in each partition.
+type source struct {
+	ranges  []offsetRange
+	topics  []string        // the arguments of find
+	fixed   bool            // the ends of the ranges must not move
+	growing []*client.Topic // with --follow, also read the partitions that are added to them
+}
+
+// offsets returns the number of offsets in all ranges.
+func (s *source) offsets() (n uint64) {
+	for _, r := range s.ranges {
+		n += r.to - min(r.from, r.to)
+	}
+	return n
+}
+
+// skipToEnd makes all ranges empty.
+func (s *source) skipToEnd() {
+	for i := range s.ranges {
+		r := &s.ranges[i]
+		r.from = max(r.from, r.to)
+	}
+}
+
+// offsetRange is the offsets [from, to) of a partition. With --follow, consume also reads beyond to.
+type offsetRange struct {
+	partition *client.Partition // nil: the whole log, with global offsets
+	from, to  uint64
+	end       uint64 // of the partition, with the records of open transactions
+}
+
+// find returns the ranges that the options select in topics, except for --last.
+func (c *consumer) find(ctx context.Context, names []string) (*source, error) {
+	o := &c.options
+	end, err := c.client.Log().Barrier(c.app.Limit(ctx)) // a follower may lag
+	if err != nil {
+		return nil, err
+	}
+	src := &source{topics: names}
+	if o.all {
+		st, err := c.client.Status(c.app.Limit(ctx))
+		if err != nil {
+			return nil, err
+		}
+		if st.Bucket != nil && st.Bucket.Tier.Objects > 0 {
+			c.app.Warn("--all omits tiered records, and all others before global offset %d: name the topics instead", st.Bucket.Tier.EndOffset)
+			st.FirstOffset = max(st.FirstOffset, min(st.Bucket.Tier.EndOffset, end))
+		}
+		src.ranges = []offsetRange{{from: st.FirstOffset, to: end, end: max(end, st.EndOffset)}}
+	}
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
+		if err := c.addTopic(ctx, src, name); err != nil {
+			return nil, err
+		}
+	}
+	switch n := len(src.ranges); {
+	case n > wire.MaxFetchPartitions:
+		return nil, fmt.Errorf("the topics have %s: must be at most %d; --all has no such limit", units.Count(n, "partition"), wire.MaxFetchPartitions)
+	case n > 1 && (o.from > 0 || o.to != math.MaxUint64):
+		return nil, program.Usagef("--from and --to: need one topic and one --partition, because each of the %s has its own offsets", units.Count(n, "partition"))
+	case n > 1:
+		o.hasFrom = false // --from 0 is the first record of each
+	}
+	for i := range src.ranges {
+		if err := c.narrow(&src.ranges[i]); err != nil {
+			return nil, err
+		}
+	}
+	return src, c.applySince(ctx, src.ranges)
+}
+
+// addTopic adds the selected partitions of a topic with all their records.
+func (c *consumer) addTopic(ctx context.Context, src *source, name string) error {
+	ctx, cancel := context.WithTimeout(ctx, c.app.Timeout)
+	defer cancel()
+	topic, err := c.client.Topic(ctx, name)
+	if err != nil {
+		return cli.NeedsRight(api.RightRead, err)
+	}
+	usage, err := topic.Usage(ctx)
+	if err != nil {
+		return err
+	}
+	for _, index := range c.options.partitions {
+		if _, err := topic.Partition(index); err != nil {
+			return err
+		}
+	}
+	for i, u := range usage {
+		if c.options.partitions == nil || slices.Contains(c.options.partitions, i) {
+			src.ranges = append(src.ranges, offsetRange{topic.Partitions()[i], u.First, u.End, u.End + u.Withheld})
+			c.warnOfTransaction(topic.Partitions()[i], u)
+		}
+	}
+	if c.options.partitions == nil {
+		src.growing = append(src.growing, topic)
+	}
+	return nil
+}
+
+// warnOfTransaction explains why the output ends or pauses before the end of a partition. It names only the first such partition.
+func (c *consumer) warnOfTransaction(p *client.Partition, u client.Usage) {
+	holdsBack := u.Withheld > 0 && c.options.to > u.End
+	if !holdsBack || c.warnedOfTransaction {
+		return
+	}
+	c.warnedOfTransaction = true
+	c.app.Warn(`an open transaction holds back the records of %s from offset %d on: see "zue-client transaction list"`, p, u.End)
+}
+
+// narrow applies --from and --to to a range.
+func (c *consumer) narrow(r *offsetRange) error {
+	o := &c.options
+	if o.from > r.end {
+		return fmt.Errorf("--from %d: %s ends at offset %d", o.from, r, r.end)
+	}
+	r.to = min(r.to, o.to)
+	if o.hasFrom {
+		r.from = o.from
+	}
+	return nil
+}
+
+// searchesPerTimeout is the number of partitions whose searches by time share one --timeout.
+const searchesPerTimeout = 128
+
+// applySince applies --since to the ranges. Timestamps need not ascend, so --until cannot shorten them.
+func (c *consumer) applySince(ctx context.Context, ranges []offsetRange) error {
+	since := c.options.since
+	if since.IsZero() {
+		return nil
+	}
+	if c.options.all {
+		offset, err := c.client.Log().OffsetForTime(c.app.Limit(ctx), since)
+		ranges[0].from = max(ranges[0].from, offset)
+		return err
+	}
+	for chunk := range slices.Chunk(ranges, searchesPerTimeout) {
+		var partitions []*client.Partition
+		for _, r := range chunk {
+			partitions = append(partitions, r.partition)
+		}
+		offsets, err := c.client.OffsetsForTime(c.app.Limit(ctx), partitions, since)
+		if err != nil {
+			return err
+		}
+		for i, offset := range offsets {
+			chunk[i].from = max(chunk[i].from, offset)
+		}
+	}
+	return nil
+}
+
+func (r *offsetRange) String() string {
+	if r.partition == nil {
+		return "the whole log"
+	}
+	return r.partition.String()
+}
+
+// tail opens a tail for a source.
+func (c *consumer) tail(src *source, follow bool, waiting func() error) *client.Tail {
+	o := client.TailOptions{Cluster: c.cluster, MaxBytes: FetchBytes, Waiting: waiting, Skipped: func(p *client.Partition, first, next uint64) {
+		why := "retention has removed them"
+		if c.options.all {
+			why += ", or some are tiered"
+		}
+		c.app.Warn("skipped %s of %s: %s", cli.Span("offset", first, next-1), p, why)
+	}}
+	if c.options.group != "" {
+		o.Wait = commitInterval
+	}
+	var from []client.Position
+	for _, r := range src.ranges {
+		from = append(from, client.Position{Partition: r.partition, Offset: r.from})
+		if !follow {
+			o.To = append(o.To, r.to)
+		}
+	}
+	if c.options.all {
+		return c.client.Log().Tail(from[0].Offset, o)
+	}
+	return c.client.TailInOrder(from, o, src.growing...)
+}
+
+// visitor gets the current record of a tail, the position of its range in the source, and its offset in this range.
+type visitor[T any] func(t *client.Tail, position int, offset uint64) T
+
+// scan visits the records of a source that pass the filters, until visit returns false. It moves the ranges behind the records that
+// it has read. It calls waiting, which may be nil, before each wait for the server. Unless it follows, it waits only for --timeout.
+//
+// Compaction may replace an unread record by one after the end of its range. So after a gap in the offsets, scan reads on to the present ends.
+func (c *consumer) scan(ctx context.Context, src *source, follow bool, waiting func() error, visit visitor[bool]) error {
+	for more := true; ; {
+		expected := c.read.Load() + src.offsets()
+		err := c.scanOnce(ctx, src, follow, waiting, func(t *client.Tail, position int, offset uint64) bool {
+			more = visit(t, position, offset)
+			return more
+		})
+		if err != nil || !more || src.fixed || c.read.Load() >= expected {
+			return err
+		}
+		present, err := c.find(ctx, src.topics)
+		if err != nil {
+			return err
+		}
+		ends := map[string]uint64{}
+		for _, r := range present.ranges {
+			ends[r.String()] = r.to
+		}
+		for i := range src.ranges {
+			r := &src.ranges[i]
+			r.to = max(r.to, ends[r.String()])
+		}
+	}
+}
+
+// scanOnce is like scan, but does not move the ends.
+func (c *consumer) scanOnce(ctx context.Context, src *source, follow bool, waiting func() error, visit visitor[bool]) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	stalled := time.AfterFunc(math.MaxInt64, func() { cancel(client.ErrStalled) })
+	defer stalled.Stop()
+	timing := false
+	t := c.tail(src, follow, func() (err error) {
+		stalled.Stop()
+		if waiting != nil {
+			err = waiting()
+		}
+		if !follow {
+			timing = true
+			stalled.Reset(c.app.Timeout)
+		}
+		return err
+	})
+	defer t.Close()
+	positions := map[*client.Partition]int{}
+	for i, r := range src.ranges {
+		positions[r.partition] = i
+	}
+	for t.Next(ctx) {
+		if timing {
+			stalled.Stop()
+			timing = false
+		}
+		c.read.Add(1)
+		offset := t.Record().Offset
+		position, known := positions[t.Partition()]
+		if c.options.all {
+			offset, known = t.GlobalOffset(), true
+		}
+		if known { // otherwise the partition is new
+			src.ranges[position].from = offset + 1
+		}
+		if c.options.wants(t) && !visit(t, position, offset) {
+			return nil
+		}
+	}
+	if err := t.Err(); errors.Is(context.Cause(ctx), client.ErrStalled) && err != nil {
+		if refusal, responded := errors.AsType[*wire.Error](err); responded {
+			return fmt.Errorf("gave up after %s: %v", units.Duration(c.app.Timeout), refusal)
+		}
+		return fmt.Errorf("%w: %v", client.ErrStalled, err) // not wrapped, because the user has not interrupted it
+	} else if err != nil {
+		return err
+	}
+	src.skipToEnd() // the last offsets may have no records
+	return nil
+}
+
+// seekLast moves the ranges to the first of the records that --last selects.
+func (c *consumer) seekLast(ctx context.Context, src *source) error {
+	type place struct {
+		position int
+		offset   uint64
+	}
+	src.fixed = true // otherwise consume could print more records
+	if src.offsets() <= c.options.last {
+		return nil
+	}
+	last, err := findLast(ctx, c, src, c.options.last, func(_ *client.Tail, position int, offset uint64) place { return place{position, offset} })
+	src.skipToEnd()
+	for _, p := range slices.Backward(last) {
+		src.ranges[p.position].from = p.offset
+	}
+	return err
+}
+
+// findLast returns the results of keep for the last n records of a source that pass the filters. It reads a window at the end of each range.
+// The window starts with n offsets, and grows until it has n such records or covers the range.
+func findLast[T any](ctx context.Context, c *consumer, src *source, n uint64, keep visitor[T]) (last []T, err error) {
+	const growth = 16
+	windows := slices.Repeat([]uint64{n}, len(src.ranges))
+	for complete := n == 0; !complete; {
+		trial, found := &source{ranges: slices.Clone(src.ranges), topics: src.topics, fixed: src.fixed}, make([]uint64, len(windows))
+		for i := range trial.ranges {
+			r := &trial.ranges[i]
+			r.from = max(r.from, r.to-min(windows[i], r.to))
+		}
+		last = last[:0]
+		err := c.scan(ctx, trial, false, nil, func(t *client.Tail, position int, offset uint64) bool {
+			if uint64(len(last)) == 2*n {
+				last = slices.Delete(last, 0, int(n))
+			}
+			last = append(last, keep(t, position, offset))
+			found[position]++
+			return true
+		})
+		if err != nil {
+			return nil, err
+		}
+		complete = true
+		for i, r := range src.ranges {
+			if found[i] < n && r.from+windows[i] < r.to {
+				windows[i], complete = min(windows[i], math.MaxInt64/growth)*growth, false
+			}
+		}
+	}
+	return last[uint64(len(last))-min(n, uint64(len(last))):], nil
+}

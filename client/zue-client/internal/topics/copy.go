@@ -1,0 +1,209 @@
+package topics
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/client/internal/importer"
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
+	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
+)
+
+// copyOptions are the flags of "topic copy".
+type copyOptions struct {
+	from, as     string
+	groups       bool
+	skipGroups   []string
+	allowExpired bool
+}
+
+func (a *app) copyTopicCommand() *cobra.Command {
+	var o copyOptions
+	cmd := &cobra.Command{
+		Use:   "copy <name> --from <host:port>",
+		Short: "Copy a topic from another server",
+		Long: `copy creates the topic <name>, with the partitions, settings and records that it has now on another server.
+Records keep their partition, offset, key, value, headers, timestamp and compression. As after an import, they
+expire by their timestamps. The copy ends before an open transaction, with a warning. It needs an administrator.
+
+With --groups, each consumer group continues in the copy at the record at which it would in the original. These
+groups must have no members in the cluster of the copy.`,
+		Example: `  zue-client topic copy orders --from 127.0.0.1:9100 --groups
+  zue-client topic copy orders --from 127.0.0.1:9100 --as old-orders`,
+		Args: cli.WantArgs("name"),
+		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
+			source, err := cli.ParseNodes("--from", []string{o.from})
+			switch {
+			case o.from == "":
+				return program.Usagef("missing: --from")
+			case err != nil:
+				return err
+			case len(o.skipGroups) > 0 && !o.groups:
+				return program.Usagef("--skip-group needs --groups")
+			}
+			return a.copyTopic(cmd.Context(), cli.Server{Nodes: source}, s, args[0], o)
+		}),
+	}
+	cmd.Flags().StringVar(&o.from, "from", "", "`host:port` of the server that has the topic")
+	cmd.Flags().StringVar(&o.as, "as", "", "`name` of the copy (default the same)")
+	cmd.Flags().BoolVar(&o.groups, "groups", false, "also copy the offsets that consumer groups have committed")
+	cmd.Flags().StringArrayVar(&o.skipGroups, "skip-group", nil, "do not copy the offsets of this `group`; can be repeated")
+	cmd.Flags().BoolVar(&o.allowExpired, "allow-expired", false, "copy the topic even if its retention will remove records at once")
+	return cmd
+}
+
+// copyTopic copies a topic to a new topic of another cluster, or of the same one.
+func (a *app) copyTopic(ctx context.Context, sourceServer, targetServer cli.Server, name string, o copyOptions) error {
+	source, err := a.Dial(ctx, sourceServer, client.Options{})
+	if err != nil {
+		return err
+	}
+	defer source.Close()
+	target, err := a.Dial(ctx, targetServer, client.Options{})
+	if err != nil {
+		return err
+	}
+	defer target.Close()
+	o.as = cmp.Or(o.as, name)
+	c := topicCopy{app: a, copyOptions: o, source: source, target: target, commits: map[string][]api.GroupOffset{}}
+	if o.groups { // before the bounds, so that no group has committed a later record
+		if err := c.findGroups(ctx, name); err != nil {
+			return fmt.Errorf("nothing was copied: %w", err)
+		}
+	}
+	if err := c.begin(a.Limit(ctx), name); err != nil {
+		return err
+	}
+	records, err := c.complete(ctx)
+	if err != nil {
+		return c.abort(ctx, err)
+	}
+	for _, line := range withheldOffsets(c.bounds) {
+		a.Warn("%s: the copy lacks them", line)
+	}
+	text := fmt.Sprintf("created topic %s with %s\n", o.as, units.Count(records, "record"))
+	groups := slices.Sorted(maps.Keys(c.commits))
+	if len(groups) > 0 {
+		text += fmt.Sprintf("copied the offsets of these groups: %s\n", cli.Printable(strings.Join(groups, ", ")))
+	} else if o.groups {
+		text += "found no group with offsets in this topic\n"
+	}
+	return a.Print(text, struct {
+		Topic   string   `json:"topic"`
+		Records int64    `json:"records"`
+		Groups  []string `json:"groups,omitempty"`
+	}{o.as, records, groups})
+}
+
+// topicCopy is one run of "topic copy".
+type topicCopy struct {
+	*app
+	copyOptions
+	source, target *client.Client
+
+	original *client.Topic
+	bounds   []client.Usage               // of the original's partitions when the copy began
+	commits  map[string][]api.GroupOffset // by group
+}
+
+// begin creates the copy as a topic that is being imported, so that no other client can append to it.
+func (c *topicCopy) begin(ctx context.Context, name string) (err error) {
+	if c.original, err = c.source.Topic(ctx, name); err != nil {
+		return err
+	}
+	if c.bounds, err = cli.CurrentUsage(ctx, c.source, c.original); err != nil {
+		return err
+	}
+	settings, err := c.original.Settings(ctx)
+	if err != nil {
+		return err
+	}
+	own := client.Settings{}
+	for _, s := range settings {
+		if s.Own {
+			own[s.Name] = cmp.Or(s.Value, " ") // an empty list; "" would mean the default
+		}
+	}
+	if err := c.dropTieringWithoutBucket(ctx, c.target, own); err != nil {
+		return err
+	}
+	// The source is unique, so that a retry cannot take the topic of another run for its own.
+	return c.target.BeginImport(ctx, c.as, "topic-copy/"+rand.Text(), len(c.bounds), own)
+}
+
+// complete copies the records and the offsets of groups, and finishes the import. It returns the number of records.
+func (c *topicCopy) complete(ctx context.Context) (records int64, err error) {
+	copied, err := c.target.Topic(c.Limit(ctx), c.as)
+	if err != nil {
+		return 0, err
+	}
+	if !c.allowExpired {
+		if err := c.checkRetention(ctx, copied); err != nil {
+			return 0, err
+		}
+	}
+	im := importer.New(importer.Options{Zue: c.target, Timeout: c.Timeout})
+	from, to := c.original.Partitions(), copied.Partitions()
+	for i, bounds := range c.bounds {
+		if err := im.CopyPartition(ctx, from[i], to[i], bounds); err != nil {
+			return 0, err
+		}
+	}
+	if err := c.commitGroups(ctx); err != nil { // retention does not move the bounds before the finish
+		return 0, err
+	}
+	return im.Progress().Records, c.target.FinishImports(c.Limit(ctx), map[string]uint32{c.as: to[0].Number()})
+}
+
+// checkRetention returns an error if the copy would lose records at once. The original counts the age of a record from its append,
+// but an imported record also expires by its timestamp, which can be much older.
+func (c *topicCopy) checkRetention(ctx context.Context, copied *client.Topic) error {
+	settings, err := copied.Settings(c.Limit(ctx))
+	if err != nil {
+		return err
+	}
+	values := client.Settings{}
+	for _, s := range settings {
+		values[s.Name] = s.Value
+	}
+	age, _ := strconv.ParseInt(values["retention.ms"], 10, 64) // the server has accepted it
+	if age < 0 || !strings.Contains(values["cleanup.policy"], "delete") {
+		return nil
+	}
+	oldest := time.UnixMilli(max(time.Now().UnixMilli()-age, 0))
+	for _, p := range c.original.Partitions() {
+		retained, err := p.OffsetForTime(c.Limit(ctx), oldest)
+		if err != nil {
+			return err
+		}
+		first, err := p.OffsetForTime(c.Limit(ctx), time.UnixMilli(0))
+		if err != nil {
+			return err
+		}
+		if first < retained {
+			return fmt.Errorf("the records of %s before offset %d have timestamps beyond the retention, so the copy would remove them: "+
+				"raise retention.ms of the original, or add --allow-expired", p, retained)
+		}
+	}
+	return nil
+}
+
+// abort removes the incomplete copy after a failure, and returns the error to report.
+func (c *topicCopy) abort(ctx context.Context, cause error) error {
+	if c.target.AbortImports(c.Limit(ctx), c.as) != nil {
+		return fmt.Errorf("the copy is incomplete: delete the new topic %s, and run the command again: %w", c.as, cause)
+	}
+	return fmt.Errorf("nothing was copied: %w", cause)
+}

@@ -1,0 +1,65 @@
+package topics
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/net/wire"
+)
+
+// findGroups fetches the offsets that the source's groups have in a topic. It refuses groups that have members in the target, because
+// these would begin to read the copy at once, and only they could commit offsets.
+func (c *topicCopy) findGroups(ctx context.Context, topic string) error {
+	var names []string
+	for g, err := range c.source.Groups(c.Limit(ctx), topic) {
+		if err != nil {
+			return err
+		}
+		if g.Type != api.ShareGroup && !slices.Contains(c.skipGroups, g.Name) { // a share group has no commits
+			names = append(names, g.Name)
+		}
+	}
+	var refusals []error
+	for _, name := range names {
+		g, err := client.Call(c.Limit(ctx), c.source, api.DescribeGroup, api.GroupSelection{Group: name, Topic: topic})
+		if err != nil {
+			return err
+		}
+		c.commits[name] = g.Offsets
+		there, err := c.target.Group(c.Limit(ctx), name)
+		switch {
+		case err != nil && !cli.IsCode(err, wire.CodeUnknownGroup):
+			return err
+		case there.Type == api.ShareGroup:
+			refusals = append(refusals, fmt.Errorf("group %q is a share group in the cluster of the copy: add --skip-group %[1]q", name))
+		case len(there.Members) > 0:
+			refusals = append(refusals, fmt.Errorf("group %q has members: stop them first (static and crashed ones stay until their sessions end), "+
+				"or add --skip-group %[1]q", name))
+		}
+	}
+	return errors.Join(refusals...)
+}
+
+// commitGroups commits the offsets of the groups in the copy. An offset outside of its partition moves to the nearest bound.
+func (c *topicCopy) commitGroups(ctx context.Context) error {
+	for group, offsets := range c.commits {
+		r := api.Reset{Group: group, Create: true}
+		for _, o := range offsets {
+			if int(o.Partition) >= len(c.bounds) {
+				return fmt.Errorf("topic %s was deleted and created again in the meantime", o.Topic)
+			}
+			bounds := c.bounds[o.Partition]
+			within := min(max(o.Offset, bounds.First), bounds.End)
+			r.Offsets = append(r.Offsets, api.NewOffset{Topic: c.as, Partition: o.Partition, Offset: within, Metadata: o.Metadata})
+		}
+		if _, err := c.target.ResetGroup(c.Limit(ctx), r); err != nil {
+			return fmt.Errorf("copy the offsets of group %q: %w", group, err)
+		}
+	}
+	return nil
+}

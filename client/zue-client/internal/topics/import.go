@@ -1,0 +1,300 @@
+package topics
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/client/internal/importer"
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
+	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/progress"
+	"github.com/zue-log/zue/internal/units"
+)
+
+// importProgressInterval is the shortest time between two lines about the progress.
+const importProgressInterval = 2 * time.Second
+
+// importFlags are the flags that the import commands share.
+type importFlags struct {
+	source          kafkaSource
+	topics, exclude string
+	rate            int
+}
+
+func (a *app) importCommand() *cobra.Command {
+	cmd := cli.Parent(&cobra.Command{
+		Use:   "import",
+		Short: "Move in from Kafka, with the same offsets",
+		Long: `import copies topics from a Kafka cluster. Each record keeps its partition, offset, timestamp, key, value and
+headers, so consumers continue at their records. It only reads from Kafka, and needs an administrator in Zue.
+Each command can be interrupted, and run again. docs/guides/import.md has the steps.`,
+		Example: `  zue-client import plan --from kafka1:9092
+  zue-client import run --from kafka1:9092 --follow
+  zue-client import finish --from kafka1:9092`,
+	})
+	cmd.AddCommand(a.importPlanCommand(), a.importRunCommand(), a.importFinishCommand(), a.importAbortCommand())
+	return cmd
+}
+
+func (f *importFlags) addSelection(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&f.topics, "topics", "", "only the topics whose whole name matches this regular `expression`")
+	cmd.Flags().StringVar(&f.exclude, "exclude", "", "not the topics whose whole name matches this regular `expression`")
+}
+
+func (f *importFlags) addRate(cmd *cobra.Command) {
+	cmd.Flags().Var(cli.SizeFlag(&f.rate), "rate", "read at most this much per second from the source; 0: no limit")
+}
+
+func (f *importFlags) selection() (s importer.Selection, err error) {
+	if s.Topics, err = wholeName("--topics", f.topics); err != nil {
+		return s, err
+	}
+	s.Exclude, err = wholeName("--exclude", f.exclude)
+	return s, err
+}
+
+// wholeName compiles the value of a flag so that it matches only whole names. For "", it returns nil.
+func wholeName(flag, expression string) (*regexp.Regexp, error) {
+	if expression == "" {
+		return nil, nil
+	}
+	if _, err := regexp.Compile(expression); err != nil {
+		return nil, program.Usagef("%s %q: %v", flag, expression, err)
+	}
+	return regexp.Compile("^(?:" + expression + ")$")
+}
+
+// withImporter completes a command that connects to both sides, and calls do.
+func (a *app) withImporter(cmd *cobra.Command, f *importFlags, do func(context.Context, *importer.Importer) error) *cobra.Command {
+	f.source.flags(cmd.Flags())
+	f.addSelection(cmd)
+	cmd.Args = cli.WantArgs()
+	cmd.RunE = a.OnServer(func(cmd *cobra.Command, s cli.Server, _ []string) (err error) {
+		ctx := cmd.Context()
+		o := importer.Options{BytesPerSecond: f.rate, Timeout: a.Timeout, Warn: func(message string) { a.Warn("%s", message) }}
+		if o.Selection, err = f.selection(); err != nil {
+			return err
+		}
+		if o.Source, err = f.source.dial(ctx, a.Timeout); err != nil {
+			return err
+		}
+		defer o.Source.Close()
+		if o.Zue, err = a.Dial(ctx, s, client.Options{}); err != nil {
+			return fmt.Errorf("reach Zue at --nodes: %w", err)
+		}
+		defer o.Zue.Close()
+		if o.ZueKafka, err = a.DialKafka(a.Limit(ctx), s); err != nil {
+			return err
+		}
+		defer o.ZueKafka.Close()
+		im := importer.New(o)
+		if err := im.CheckClusters(ctx); err != nil {
+			return err
+		}
+		err = do(ctx, im)
+		if errors.As(err, new(*net.OpError)) && !errors.As(err, new(*client.OpError)) {
+			return errors.New(err.Error()) // it may be from the source, and the hints for its type are about Zue
+		}
+		return err
+	})
+	return cmd
+}
+
+func (a *app) importPlanCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "plan --from <host:port>",
+		Short: "Show what an import would copy, and what it would not",
+		Long: `plan shows the topics, groups and ACLs that an import would copy, how large the topics are, and everything that would stay
+behind. It changes nothing. The exit code is 1 if Zue would refuse a topic.`,
+		Example: `  zue-client import plan --from kafka1:9092 --topics 'orders.*'`,
+	}
+	return a.withImporter(cmd, new(importFlags), func(ctx context.Context, im *importer.Importer) error {
+		plan, err := im.Plan(ctx)
+		if err != nil {
+			return err
+		}
+		if err := a.Print(planText(plan), plan); err != nil || len(plan.Refused) == 0 {
+			return err
+		}
+		return program.ErrReported
+	})
+}
+
+func planText(plan *importer.Plan) string {
+	size := func(bytes int64) string {
+		if bytes < 0 {
+			return "unknown"
+		}
+		return units.Size(bytes)
+	}
+	var t cli.Table
+	var total importer.PlannedTopic
+	t.Add("topic\tpartitions\toffsets\tto copy\tsize")
+	for _, p := range plan.Topics {
+		t.Add("%s\t%d\t%d\t%d\t%s", cli.Printable(p.Name), p.Partitions, p.Offsets, p.Lag, size(p.Bytes))
+		total.Partitions, total.Bytes = total.Partitions+p.Partitions, total.Bytes+p.Bytes
+	}
+	text := t.String() + fmt.Sprintf("\nwould copy %s with %s (size: %s), the offsets of %s, and %s\n", units.Count(len(plan.Topics), "topic"),
+		units.Count(total.Partitions, "partition"), size(total.Bytes), units.Count(len(plan.Groups), "group"), units.Count(plan.ACLs, "ACL"))
+	return text + section("groups", plan.Groups) + section("already imported", plan.Finished) +
+		section("would not be copied", plan.Left) + section("would be refused", plan.Refused)
+}
+
+// section returns a heading with its lines, or "" without lines.
+func section(heading string, lines []string) string {
+	if len(lines) == 0 {
+		return ""
+	}
+	var text strings.Builder
+	fmt.Fprintf(&text, "\n%s:\n", heading)
+	for _, line := range lines {
+		fmt.Fprintf(&text, "- %s\n", cli.Printable(line))
+	}
+	return text.String()
+}
+
+func (a *app) importRunCommand() *cobra.Command {
+	var f importFlags
+	var follow bool
+	cmd := &cobra.Command{
+		Use:   "run --from <host:port>",
+		Short: "Copy the topics, while the source stays in use",
+		Long: `run creates the topics in Zue, and copies their committed records. It continues where an earlier run has ended. Until
+"import finish", clients can read these topics, but cannot append to them. Progress and lag go to standard error.`,
+		Example: `  zue-client import run --from kafka1:9092 --follow --rate 50MiB`,
+	}
+	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "go on copying new records and topics, until Ctrl-C")
+	f.addRate(cmd)
+	return a.withImporter(cmd, &f, func(ctx context.Context, im *importer.Importer) error {
+		stop := a.showImportProgress(im)
+		err := im.Run(ctx, follow)
+		stop()
+		if follow && errors.Is(err, context.Canceled) {
+			err = nil
+		}
+		return cmp.Or(err, a.Print(progressText(im.Progress())+"\n", im.Progress()))
+	})
+}
+
+// showImportProgress prints the progress when it has changed, until stop is called.
+func (a *app) showImportProgress(im *importer.Importer) (stop func()) {
+	shown := importer.Progress{Lag: -1}
+	return program.Repeat(importProgressInterval, func() {
+		if p := im.Progress(); p != shown {
+			shown = p
+			a.Warn("%s", progressText(p))
+		}
+	})
+}
+
+func progressText(p importer.Progress) string {
+	if p.Compared > 0 {
+		return "compared " + units.Count(p.Compared, "record")
+	}
+	lag := units.Count(p.Lag, "offset")
+	switch {
+	case p.Lag < 0:
+		lag = "unknown"
+	case p.Refused > 0:
+		lag += fmt.Sprintf(", without %s that cannot be imported", units.Count(p.Refused, "topic"))
+	}
+	return fmt.Sprintf("copied %s (%s); the lag is %s", units.Count(p.Records, "record"), units.Size(p.Bytes), lag)
+}
+
+func (a *app) importFinishCommand() *cobra.Command {
+	var f importFlags
+	o := importer.FinishOptions{Quiet: 3 * time.Second}
+	cmd := &cobra.Command{
+		Use:   "finish --from <host:port>",
+		Short: "Copy the rest and the groups, compare both sides, and allow appends",
+		Long: `finish is for when the producers have stopped. It copies the remaining records, and compares both sides record by record.
+It then copies the offsets of groups and the ACLs, and lets clients append. It refuses while the source grows, has an open
+transaction, or has a group with members that has not reached the end. It also refuses if unread records would expire.
+
+Without --topics and --exclude, it finishes the topics that are being imported. If "import run" had neither flag, it also
+copies the topics that are new.`,
+		Example: `  zue-client import finish --from kafka1:9092`,
+	}
+	cmd.Flags().Var(cli.DurationFlag(&o.Quiet), "quiet-for", "how long the source must not have grown")
+	cmd.Flags().BoolVar(&o.SkipComparison, "skip-comparison", false, "compare only the last record of each partition")
+	cmd.Flags().BoolVar(&o.AllowMembers, "allow-members", false, "also copy groups that still consume from the source; they can get records twice")
+	cmd.Flags().BoolVar(&o.AllowExpired, "allow-expired", false, "finish even if groups have not read records beyond the retention, which Zue then removes")
+	cmd.Flags().StringArrayVar(&o.SkipGroups, "skip-group", nil, "do not copy the offsets of this `group`; can be repeated")
+	f.addRate(cmd)
+	return a.withImporter(cmd, &f, func(ctx context.Context, im *importer.Importer) error {
+		stop := a.showImportProgress(im)
+		done, err := im.Finish(ctx, o)
+		stop()
+		if err != nil {
+			return err
+		}
+		p := im.Progress()
+		text := fmt.Sprintf("copied %s, the offsets of %s, and %s\ncompared %s\nfinished %s: clients can append now\n", units.Count(p.Records, "more record"),
+			units.Count(len(done.Groups), "group"), units.Count(done.ACLs, "ACL"), units.Count(p.Compared, "record"), units.Count(len(done.Topics), "topic"))
+		if len(done.Topics) == 0 {
+			text = "the import is already finished\n"
+		}
+		return a.Print(text+section("topics that were not selected", done.Others), struct {
+			*importer.Finished
+			importer.Progress
+		}{done, p})
+	})
+}
+
+func (a *app) importAbortCommand() *cobra.Command {
+	var f importFlags
+	var yes bool
+	cmd := &cobra.Command{
+		Use:   "abort",
+		Short: "Delete the topics that are being imported",
+		Long: `abort deletes the topics that are being imported, with their records, and the offsets that groups have in them. It does not touch
+the source, or topics whose import is finished. Stop "import run" first, or it begins again.`,
+		Example: `  zue-client import abort --topics orders`,
+		Args:    cli.WantArgs(),
+		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, _ []string) error {
+			selection, err := f.selection()
+			if err != nil {
+				return err
+			}
+			if !yes && !progress.IsTerminal(a.Stdin) {
+				return program.Usagef("missing: --yes, because abort can ask only if standard input is a terminal")
+			}
+			return a.abortImport(cmd.Context(), s, selection, yes)
+		}),
+	}
+	f.addSelection(cmd)
+	cli.AddYes(cmd, &yes)
+	return cmd
+}
+
+func (a *app) abortImport(ctx context.Context, s cli.Server, selection importer.Selection, yes bool) error {
+	c, err := a.Dial(ctx, s, client.Options{})
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	topics, err := importer.ZueTopics(a.Limit(ctx), c)
+	if err != nil {
+		return err
+	}
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(topics)), func(name string) bool { return !topics[name].Importing || !selection.Has(name) })
+	count := units.Count(len(names), "topic")
+	if err := a.Confirm(ctx, s, yes || len(names) == 0, fmt.Sprintf("abort the import of %s, and delete the copies", count)); err != nil {
+		return err
+	}
+	if err := c.AbortImports(a.Limit(ctx), names...); err != nil {
+		return err
+	}
+	return a.Print(fmt.Sprintf("deleted %s\n", count)+section("topics", names), map[string][]string{"topics": names})
+}

@@ -1,0 +1,81 @@
+package topics
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/spf13/pflag"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl"
+	"github.com/twmb/franz-go/pkg/sasl/plain"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
+
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
+	"github.com/zue-log/zue/internal/program"
+)
+
+// kafkaSource says how to reach the Kafka cluster of an import. It shares no setting with Zue's profile.
+type kafkaSource struct {
+	cli.Profile
+	mechanism string
+}
+
+func (s *kafkaSource) flags(f *pflag.FlagSet) {
+	f.StringSliceVar(&s.Nodes, "from", nil, "`host:port,...` of one or more brokers of the source")
+	f.BoolVar(&s.TLS, "from-tls", false, "use TLS for the source, and trust the authorities of this machine")
+	f.StringVar(&s.CAFile, "from-tls-ca", "", "use TLS for the source, and trust the authorities in this `file`")
+	f.StringVar(&s.CertFile, "from-tls-cert", "", "use TLS for the source, and show it the certificate in this `file`")
+	f.StringVar(&s.CertKeyFile, "from-tls-key", "", "`file` with the private key of --from-tls-cert")
+	f.StringVar(&s.User, "from-user", "", "log in to the source with SASL, with this `name`")
+	f.StringVar(&s.PasswordFile, "from-password-file", "", "`file` with the password of --from-user (default: ask on the terminal)")
+	f.StringVar(&s.mechanism, "from-mechanism", "SCRAM-SHA-256", "`mechanism` of SASL for the source: SCRAM-SHA-256, SCRAM-SHA-512 or PLAIN")
+}
+
+// dial returns a client of the source that has logged in.
+func (s *kafkaSource) dial(ctx context.Context, timeout time.Duration) (*kgo.Client, error) {
+	if len(s.Nodes) == 0 {
+		return nil, program.Usagef("missing: --from")
+	}
+	brokers, err := cli.ParseNodes("--from", s.Nodes)
+	if err != nil {
+		return nil, err
+	}
+	var l cli.Login
+	if err := l.Read(ctx, s.Profile); err != nil {
+		return nil, program.Usagef("%s", strings.ReplaceAll(err.Error(), "--", "--from-"))
+	}
+	user := scram.Auth{User: l.User, Pass: l.Password}
+	mechanism := map[string]sasl.Mechanism{
+		"SCRAM-SHA-256": user.AsSha256Mechanism(), "SCRAM-SHA-512": user.AsSha512Mechanism(), "PLAIN": plain.Auth{User: l.User, Pass: l.Password}.AsMechanism(),
+	}[strings.ToUpper(s.mechanism)]
+	if mechanism == nil {
+		return nil, program.Usagef("--from-mechanism %s: must be SCRAM-SHA-256, SCRAM-SHA-512 or PLAIN", s.mechanism)
+	}
+	o := []kgo.Opt{
+		kgo.SeedBrokers(brokers...), kgo.ClientID("zue-import"), kgo.DisableClientMetrics(), kgo.RequestTimeoutOverhead(timeout), kgo.RequestRetries(3),
+	}
+	if l.TLS != nil {
+		o = append(o, kgo.DialTLSConfig(l.TLS))
+	}
+	if l.User != "" {
+		o = append(o, kgo.SASL(mechanism))
+	}
+	c, err := kgo.NewClient(o...)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	if err := c.Ping(ctx); err != nil {
+		c.Close()
+		if errors.Is(err, kerr.IllegalSaslState) {
+			err = errors.New("this listener has no SASL: leave out --from-user")
+		}
+		return nil, fmt.Errorf("connect to the source at %s: %v", strings.Join(brokers, ","), err) // %w would add hints about Zue's flags
+	}
+	return c, nil
+}

@@ -1,0 +1,105 @@
+package topics
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"sync/atomic"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
+	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
+)
+
+// TopicNames says which topics a command changes.
+type topicNames struct {
+	name *string // nil: the lines of standard input
+	// settings are the settings in the arguments.
+	settings client.Settings
+}
+
+// changeTopics changes topics in steps, and prints how many. doing and done name the change: "creating", "created".
+func (a *app) changeTopics(ctx context.Context, s cli.Server, t topicNames, doing, done string,
+	change func(ctx context.Context, c *client.Client, names []string) error) error {
+	c, err := a.Dial(ctx, s, client.Options{})
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	step := func(names []string) error { return change(a.Limit(ctx), c, names) }
+	if t.name != nil {
+		if err := step([]string{*t.name}); err != nil {
+			return err
+		}
+		return a.printChanged(fmt.Sprintf("%s topic %s\n", done, *t.name), done, 1, nil)
+	}
+	var lines, bytes atomic.Uint64
+	stopProgress := a.StartProgress(doing, "topics", &lines, &bytes)
+	changed, refused, err := changeLines(cli.NewLineReader(program.Interruptible(ctx, a.Stdin), api.MaxTopicName), step, func(l, b int) {
+		lines.Add(uint64(l))
+		bytes.Add(uint64(b))
+	})
+	stopProgress()
+	printErr := a.printChanged(fmt.Sprintf("%s %s\n", done, units.Count(changed, "topic")), done, changed, refused)
+	if err == nil {
+		err = printErr
+	}
+	switch {
+	case err != nil && ctx.Err() != nil && !errors.Is(err, client.ErrMaybeApplied):
+		return errors.New("interrupted")
+	case err != nil:
+		return err
+	case len(refused) > 0:
+		return refused
+	}
+	return nil
+}
+
+// printChanged prints text, or as JSON how many topics were changed, and which were refused.
+func (a *app) printChanged(text, done string, changed int, refused client.TopicErrors) error {
+	type refusal struct {
+		Topic string `json:"topic"`
+		Error string `json:"error"`
+	}
+	list := make([]refusal, len(refused))
+	for i, r := range refused {
+		list[i] = refusal{r.Topic, r.Err.Error()}
+	}
+	return a.Print(text, map[string]any{done: changed, "refused": list})
+}
+
+// changeLines calls step for the names in the lines of r, many at once. It returns the number of changed topics, and
+// the refused ones. report gets the number and the size of the lines of each step.
+func changeLines(r cli.LineReader, step func(names []string) error, report func(lines, bytes int)) (changed int, refused client.TopicErrors, err error) {
+	var names []string
+	size := 0
+	for line := 1; ; line++ {
+		text, n, err := r.Next()
+		if name := strings.TrimSpace(string(text)); name != "" {
+			names = append(names, name)
+		}
+		size += n
+		if len(names) == cli.TopicStep || err != nil && len(names) > 0 {
+			var part client.TopicErrors
+			if failed := step(names); failed != nil && !errors.As(failed, &part) {
+				return changed, refused, failed
+			}
+			changed, refused = changed+len(names)-len(part), append(refused, part...)
+			report(len(names), size)
+			names, size = nil, 0
+		}
+		switch {
+		case err == io.EOF:
+			return changed, refused, nil
+		case errors.Is(err, bufio.ErrTooLong):
+			return changed, refused, fmt.Errorf("line %d is too long for the name of a topic", line)
+		case err != nil:
+			return changed, refused, fmt.Errorf("line %d: %w", line, err)
+		}
+	}
+}

@@ -1,0 +1,89 @@
+package topics
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"strconv"
+	"strings"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
+	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/progress"
+	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
+)
+
+// confirmLossOfTiered asks before a change of settings that can delete tiered records. A typical mistake is retention.ms in the place of
+// local.retention.ms.
+func (a *app) confirmLossOfTiered(ctx context.Context, s cli.Server, name string, settings client.Settings) error {
+	risky := maps.Clone(settings)
+	maps.DeleteFunc(risky, func(name, value string) bool {
+		return !keepsLess(api.Setting{Name: name, Value: "-1", Own: true}, value)
+	})
+	if len(risky) == 0 { // even for a topic without limits
+		return nil
+	}
+	var tiered uint64
+	err := a.WithClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error {
+		topic, err := c.Topic(ctx, name)
+		if err != nil {
+			return err
+		}
+		usage, err := topic.Usage(ctx)
+		for _, u := range usage {
+			tiered += u.TieredBytes
+		}
+		if err != nil || tiered == 0 {
+			return err
+		}
+		current, err := topic.Settings(ctx)
+		for _, old := range current {
+			if !keepsLess(old, risky[old.Name]) {
+				delete(risky, old.Name)
+			}
+		}
+		return err
+	})
+	if err != nil || tiered == 0 || len(risky) == 0 {
+		return err
+	}
+	effect := fmt.Sprintf("can delete up to %s of tiered records of topic %s", units.Size(int64(tiered)), name)
+	if !progress.IsTerminal(a.Stdin) {
+		return program.Usagef("missing: --yes, because %s %s", cli.FormatSettings(risky), effect)
+	}
+	return a.Confirm(ctx, s, false, fmt.Sprintf("set %s, which %s", cli.FormatSettings(risky), effect))
+}
+
+// keepsLess reports whether a tiered topic may keep fewer records if a setting gets this value.
+func keepsLess(old api.Setting, value string) bool {
+	switch old.Name {
+	case "remote.storage.enable":
+		return !strings.EqualFold(value, "true")
+	case "retention.ms", "retention.bytes":
+		if value == "" { // the server's default is unknown while the topic has its own value
+			return old.Own
+		}
+		before, _ := strconv.ParseInt(old.Value, 10, 64)
+		after, _ := strconv.ParseInt(value, 10, 64) // SplitSettings has checked it
+		return after >= 0 && (before < 0 || after < before)
+	}
+	return false
+}
+
+// dropTieringWithoutBucket turns tiering off in the settings for a copy, if the target would refuse it.
+func (a *app) dropTieringWithoutBucket(ctx context.Context, target *client.Client, settings client.Settings) error {
+	if settings["remote.storage.enable"] != "true" {
+		return nil
+	}
+	st, err := target.Status(ctx)
+	if err != nil {
+		return err
+	}
+	if st.Bucket == nil {
+		delete(settings, "remote.storage.enable")
+		a.Warn("the copy is not tiered, because its server has no bucket: all its records stay on the disks")
+	}
+	return nil
+}

@@ -1,0 +1,336 @@
+package topics
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
+	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/progress"
+	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/net/wire"
+)
+
+func (a *app) topicCommand() *cobra.Command {
+	cmd := cli.Parent(&cobra.Command{
+		Use:   "topic",
+		Short: "Create, list, change and delete topics",
+		Long: `topic creates, lists, changes and deletes topics. The topic "default" always exists. A name has 1 to 249
+of the characters a-z, A-Z, 0-9, ".", "_" and "-".
+
+Topics have settings with Kafka's names:
+
+` + settingsHelp + `
+A topic without a setting uses the server's default.`,
+		Example: `  zue-client topic create orders --partitions 4
+  zue-client topic list`,
+	})
+	cmd.AddCommand(a.createTopicCommand(), a.listTopicsCommand(), a.describeTopicCommand(), a.alterTopicCommand(), a.trimTopicCommand(),
+		a.copyTopicCommand(), a.deleteTopicCommand())
+	return cmd
+}
+
+const settingsHelp = `  retention.ms           remove records that are older than this; forever or -1: never
+  retention.bytes        remove the oldest records of a partition as long as this much remains; forever or -1: never
+  cleanup.policy         delete: remove records as above; compact: keep the last record of each key; or compact,delete
+  delete.retention.ms    with compact: how long a record without a value, which deletes its key, can be read
+  min.compaction.lag.ms  with compact: keep all records that are younger than this
+  max.compaction.lag.ms  with compact: overwritten records leave the servers' files within this time
+  segment.ms             removed records leave the servers' files within this time
+  max.message.bytes      longest batch of records
+  remote.storage.enable  true: move older records to the servers' --bucket, as one of the next two settings says
+  local.retention.ms     move records that are older than this
+  local.retention.bytes  move the oldest records of a partition as long as this much remains on the disks
+  segment.bytes          moved records first wait until they fill an object of at most this size, or for segment.ms
+
+Durations are milliseconds, or have a unit, as in 7d or 1h30m. Sizes are bytes, or have a unit, as in 10GiB.
+If max.compaction.lag.ms or segment.ms is below the server's --min-deadline, the server uses that minimum instead.
+Topics also have the other settings of Kafka, such as message.timestamp.type: see docs/reference/settings-topics.md.
+`
+
+// namesCommand completes a command that changes the topic in its last argument, or with --stdin the topics in the lines
+// of standard input. The arguments can also have settings.
+func (a *app) namesCommand(cmd *cobra.Command, do func(ctx context.Context, s cli.Server, t topicNames) error) *cobra.Command {
+	var fromStdin bool
+	var t topicNames
+	cmd.Flags().BoolVar(&fromStdin, "stdin", false, "read the names from standard input, one on each line")
+	cmd.Args = func(cmd *cobra.Command, args []string) (err error) {
+		args, t.settings, err = cli.SplitSettings(args)
+		switch {
+		case err != nil:
+			return err
+		case fromStdin && len(args) == 1:
+			return program.Usagef("--stdin replaces <name>: omit it")
+		case fromStdin:
+			return cli.WantArgs()(cmd, args)
+		case len(args) == 1:
+			t.name = &args[0]
+		}
+		return cli.WantArgs("name")(cmd, args)
+	}
+	cmd.RunE = a.OnServer(func(cmd *cobra.Command, s cli.Server, _ []string) error { return do(cmd.Context(), s, t) })
+	return cmd
+}
+
+func (a *app) createTopicCommand() *cobra.Command {
+	var partitions int
+	cmd := a.namesCommand(&cobra.Command{
+		Use:               "create {<name> | --stdin} [<setting>=<value>...]",
+		ValidArgsFunction: cobra.NoFileCompletions,
+		Short:             "Create topics",
+		Long: `create creates the topic <name>, or one topic for each line of standard input. A topic can have up to 10000
+partitions. Each partition has its own order of records and its own offsets. "zue-client topic --help" lists the
+settings.`,
+		Example: `  zue-client topic create orders --partitions 4 retention.ms=7d
+  seq -f device-%g 100000 | zue-client topic create --stdin`,
+	}, func(ctx context.Context, s cli.Server, t topicNames) error {
+		if err := checkPartitions(partitions); err != nil {
+			return err
+		}
+		return a.changeTopics(ctx, s, t, "creating", "created", func(ctx context.Context, c *client.Client, names []string) error {
+			return c.CreateTopicsWith(ctx, partitions, t.settings, names...)
+		})
+	})
+	cmd.Flags().IntVarP(&partitions, "partitions", "p", 1, "`number` of partitions of each topic")
+	return cmd
+}
+
+// checkPartitions checks the value of --partitions. The server checks its maximum.
+func checkPartitions(n int) error {
+	if n < 1 {
+		return program.Usagef("--partitions %d: must be at least 1", n)
+	}
+	return nil
+}
+
+func (a *app) deleteTopicCommand() *cobra.Command {
+	var yes bool
+	cmd := a.namesCommand(&cobra.Command{
+		Use:               "delete {<name> | --stdin}",
+		Aliases:           []string{"rm"},
+		ValidArgsFunction: cli.Positions(a.TopicNames()),
+		Short:             "Delete topics with all their records",
+		Long: `delete deletes the topic <name>, or the topics in the lines of standard input, with all their records. It
+asks before it does so, unless you add --yes.`,
+		Example: `  zue-client topic delete orders
+  zue-client topic list --names | grep '^device-' | zue-client topic delete --stdin --yes`,
+	}, func(ctx context.Context, s cli.Server, t topicNames) error {
+		for name := range t.settings {
+			return program.Usagef("%s: delete takes no settings", name)
+		}
+		if !yes && (t.name == nil || !progress.IsTerminal(a.Stdin)) {
+			return program.Usagef("missing: --yes, because delete can ask only if standard input is a terminal")
+		}
+		if t.name != nil {
+			if err := a.Confirm(ctx, s, yes, fmt.Sprintf("delete topic %s with all its records", *t.name)); err != nil {
+				return err
+			}
+		}
+		return a.changeTopics(ctx, s, t, "deleting", "deleted", func(ctx context.Context, c *client.Client, names []string) error {
+			return c.DeleteTopics(ctx, names...)
+		})
+	})
+	cli.AddYes(cmd, &yes)
+	return cmd
+}
+
+func (a *app) listTopicsCommand() *cobra.Command {
+	var all, names bool
+	cmd := &cobra.Command{
+		Use:     "list",
+		Aliases: []string{"ls"},
+		Short:   "List the topics",
+		Long: `list shows the topics, with their partitions, records, bytes and retention. It counts the offsets from the first
+record to the end, so a topic has fewer records if compaction has removed some.`,
+		Example: `  zue-client topic list
+  zue-client topic list --names`,
+		Args:    cli.WantArgs(),
+		PreRunE: func(cmd *cobra.Command, _ []string) error { return cli.Exclusive(cmd, "names", "json") },
+		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, _ []string) error {
+			return a.WithClient(cmd.Context(), s, s.Reading(), func(ctx context.Context, c *client.Client) error { return a.listTopics(ctx, c, all, names) })
+		}),
+	}
+	cmd.Flags().BoolVarP(&all, "all", "a", false, "also list the server's own topics, such as "+wire.OffsetsTopic)
+	cmd.Flags().BoolVarP(&names, "names", "q", false, "print only the names")
+	return cmd
+}
+
+// topicSummary is a topic in the output of list. The settings are missing if the user may not see them.
+type topicSummary struct {
+	Topic          string      `json:"topic"`
+	Partitions     int         `json:"partitions"`
+	Records        uint64      `json:"records"`
+	Bytes          uint64      `json:"bytes"`
+	Policy         string      `json:"cleanup_policy,omitempty"`
+	RetentionMs    json.Number `json:"retention_ms,omitempty"`
+	RetentionBytes json.Number `json:"retention_bytes,omitempty"`
+	Importing      bool        `json:"importing,omitempty"`
+}
+
+func summarize(topic api.Topic) topicSummary {
+	s := topicSummary{Topic: topic.Name, Partitions: len(topic.Partitions), Importing: topic.Importing}
+	for _, p := range topic.Partitions {
+		s.Records, s.Bytes = s.Records+p.End-p.First, s.Bytes+p.Bytes
+	}
+	for _, setting := range topic.Settings {
+		switch setting.Name {
+		case "cleanup.policy":
+			s.Policy = setting.Value
+		case "retention.ms":
+			s.RetentionMs = json.Number(setting.Value)
+		case "retention.bytes":
+			s.RetentionBytes = json.Number(setting.Value)
+		}
+	}
+	return s
+}
+
+// retention returns text such as "forever", "7d" or "compact, 7d, 10GiB".
+func (s *topicSummary) retention() string {
+	if s.Importing {
+		return "being imported" // retention waits for the finish
+	}
+	if s.RetentionMs == "" {
+		return "-"
+	}
+	var limits []string
+	if strings.Contains(s.Policy, "compact") {
+		limits = append(limits, "compact")
+	}
+	if strings.Contains(s.Policy, "delete") && s.RetentionMs != "-1" {
+		limits = append(limits, cli.WithUnit("retention.ms", string(s.RetentionMs)))
+	}
+	if strings.Contains(s.Policy, "delete") && s.RetentionBytes != "-1" {
+		limits = append(limits, cli.WithUnit("retention.bytes", string(s.RetentionBytes)))
+	}
+	return cmp.Or(strings.Join(limits, ", "), "forever")
+}
+
+func (a *app) listTopics(ctx context.Context, c *client.Client, all, names bool) error {
+	var t cli.Table
+	var items []any
+	if !names {
+		t.Add("topic\tpartitions\trecords\tbytes\tretention")
+	}
+	for topic, err := range c.DescribeTopics(ctx) {
+		if err != nil {
+			return err
+		}
+		if wire.ReservedTopic(topic.Name) && !all {
+			continue
+		}
+		s := summarize(topic)
+		items = append(items, s)
+		if names {
+			t.Add("%s", cli.Printable(s.Topic))
+		} else {
+			t.Add("%s\t%d\t%d\t%s\t%s", cli.Printable(s.Topic), s.Partitions, s.Records, units.Size(s.Bytes), s.retention())
+		}
+	}
+	return a.PrintList(t.String(), items)
+}
+
+func (a *app) describeTopicCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "describe <name>",
+		Short: "Show the partitions and the settings of a topic",
+		Long: `describe shows the partitions of the topic <name>, with their first offsets, their ends (the offsets of the next records),
+and their sizes. Then it shows the settings of the topic, and the server's defaults for those that the topic does not have.`,
+		Example: `  zue-client topic describe orders`,
+		Args:    cli.WantArgs("name"), ValidArgsFunction: cli.Positions(a.TopicNames()),
+		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
+			return a.describeTopic(cmd.Context(), s, args[0])
+		}),
+	}
+}
+
+// partitionUsage is a partition in the output of describe.
+type partitionUsage struct {
+	Partition int    `json:"partition"`
+	First     uint64 `json:"first_offset"`
+	End       uint64 `json:"end_offset"`
+	Withheld  uint64 `json:"withheld,omitempty"`
+	Bytes     uint64 `json:"bytes"`
+	Tiered    uint64 `json:"tiered_bytes,omitempty"`
+}
+
+// withheldOffsets returns a line for each partition in which readers cannot get the last records yet.
+func withheldOffsets(usage []client.Usage) (lines []string) {
+	for i, u := range usage {
+		if u.Withheld > 0 {
+			lines = append(lines, fmt.Sprintf("an open transaction holds back %s of partition %d", cli.Span("offset", u.End, u.End+u.Withheld-1), i))
+		}
+	}
+	return lines
+}
+
+// topicSetting is a setting in the output of describe.
+type topicSetting struct {
+	Name    string `json:"name"`
+	Value   string `json:"value"`
+	Default bool   `json:"default"`
+}
+
+func (a *app) describeTopic(ctx context.Context, s cli.Server, name string) error {
+	return a.WithClient(ctx, s, s.Reading(), func(ctx context.Context, c *client.Client) error {
+		topic, err := c.Topic(ctx, name)
+		if err != nil {
+			return err
+		}
+		usage, err := topic.Usage(ctx)
+		if err != nil {
+			return err
+		}
+		settings, err := topic.Settings(ctx)
+		if err != nil {
+			return err
+		}
+		source, importing, err := topic.ImportSource(ctx)
+		if err != nil {
+			return err
+		}
+		var t cli.Table
+		tiered := func(string) string { return "" } // the column is there only if a partition needs it
+		if slices.ContainsFunc(usage, func(u client.Usage) bool { return u.TieredBytes > 0 }) {
+			tiered = func(cell string) string { return "\t" + cell }
+		}
+		t.Add("partition\tfirst\tend\tbytes%s", tiered("tiered"))
+		partitions := make([]partitionUsage, len(usage))
+		for i, u := range usage {
+			p := partitionUsage{i, u.First, u.End, u.Withheld, u.Bytes, u.TieredBytes}
+			partitions[i] = p
+			t.Add("%d\t%d\t%d\t%s%s", p.Partition, p.First, p.End, units.Size(p.Bytes), tiered(units.Size(p.Tiered)))
+		}
+		for _, line := range withheldOffsets(usage) {
+			t.Add("%s", line)
+		}
+		if importing {
+			t.Add(`being imported: it accepts records after "zue-client import finish" (ids of the source: %s)`, cli.Printable(source))
+		}
+		t.Add("\nsetting\tvalue")
+		shown := make([]topicSetting, len(settings))
+		for i, set := range settings {
+			shown[i] = topicSetting{set.Name, set.Value, !set.Own}
+			value := cli.WithUnit(set.Name, set.Value)
+			if !set.Own {
+				value += " (default)"
+			}
+			t.Add("%s\t%s", cli.Printable(set.Name), value)
+		}
+		return a.Print(t.String(), struct {
+			Topic      string           `json:"topic"`
+			Partitions []partitionUsage `json:"partitions"`
+			Settings   []topicSetting   `json:"settings"`
+			Source     string           `json:"import_source,omitempty"`
+			Importing  bool             `json:"importing,omitempty"`
+		}{name, partitions, shown, source, importing})
+	})
+}

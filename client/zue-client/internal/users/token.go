@@ -1,0 +1,205 @@
+package users
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
+	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/net/api"
+)
+
+func (a *app) tokenCommand() *cobra.Command {
+	cmd := cli.Parent(&cobra.Command{
+		Use:   "token",
+		Short: "Create, list and revoke tokens for logins over HTTP",
+		Long: `token manages tokens. A token logs in over HTTP with the rights of its user, but cannot change users or tokens.
+Users manage their own tokens, and administrators manage all tokens. A new password does not revoke a token.`,
+		Example: `  TOKEN=$(zue-client token create --expires 720h --user shop)
+  zue-client token list --user shop`,
+	})
+	cmd.AddCommand(a.tokenCreateCommand(), a.tokenListCommand(), a.tokenRevokeCommand())
+	return cmd
+}
+
+// withOptionalUser is like withUsers, for a command whose only argument is a user that may be left out.
+func (a *app) withOptionalUser(cmd *cobra.Command, prepare func(*cobra.Command, []string) (userAction, error)) *cobra.Command {
+	a.withUsers(cmd, prepare)
+	cmd.Use += " [<user>]"
+	cmd.ValidArgsFunction = cli.Positions(a.fromUsers(func(u api.User) []string { return []string{u.Name} }))
+	cmd.Args = func(cmd *cobra.Command, args []string) error {
+		if len(args) == 0 {
+			return nil
+		}
+		return cli.WantArgs("user")(cmd, args)
+	}
+	return cmd
+}
+
+// fromUsers returns a completer with the values of all users that the login may see.
+func (a *app) fromUsers(values func(api.User) []string) cli.Completer {
+	return a.FromServer(func(ctx context.Context, s cli.Server) (all []string) {
+		_ = a.WithClient(ctx, s, s.Reading(), func(ctx context.Context, c *client.Client) error {
+			users, err := c.Users(ctx)
+			for _, u := range users {
+				all = append(all, values(u)...)
+			}
+			return err
+		})
+		return all
+	})
+}
+
+func (a *app) tokenCreateCommand() *cobra.Command {
+	var lifetime time.Duration
+	var o client.TokenOptions
+	cmd := a.withOptionalUser(&cobra.Command{
+		Use:   "create",
+		Short: "Create a token, and print it",
+		Long: `create creates a token for <user>, or else for the user of --user. Standard output gets only the token. The server
+stores a hash, so it cannot show the token again.`,
+		Example: `  TOKEN=$(zue-client token create --expires 720h --user shop)
+  zue-client token create shop --label 'till 3' --user root`,
+	}, func(cmd *cobra.Command, args []string) (userAction, error) {
+		if cli.Given(cmd, "expires") && lifetime <= 0 {
+			return nil, program.Usagef("--expires %s: must be more than 0, such as 720h; leave it out for a token that never expires", lifetime)
+		}
+		user, err := a.tokenOwner(args)
+		return func(ctx context.Context, c *client.Client) error {
+			if lifetime > 0 {
+				o.Expires = time.Now().Add(lifetime)
+			}
+			return a.createToken(ctx, c, user, o)
+		}, err
+	})
+	cmd.Flags().Var(cli.DurationFlag(&lifetime), "expires", "let the token expire after this long, such as 720h")
+	cmd.Flags().Lookup("expires").DefValue = "never"
+	cmd.Flags().StringVar(&o.Label, "label", "", "`text` that reminds you of the token's purpose")
+	return cmd
+}
+
+// tokenOwner returns the user that gets a new token.
+func (a *app) tokenOwner(args []string) (string, error) {
+	switch {
+	case len(args) > 0:
+		return args[0], nil
+	case a.Login.User == "" || a.Login.User == api.KeyUser(a.Login.Password):
+		return "", program.Usagef("missing: <user>, or a login with --user")
+	}
+	return a.Login.User, nil
+}
+
+func (a *app) createToken(ctx context.Context, c *client.Client, user string, o client.TokenOptions) error {
+	token, id, err := c.CreateToken(ctx, user, o)
+	if err != nil {
+		return err
+	}
+	result := map[string]string{"token": token, "id": id, "user": user}
+	if !o.Expires.IsZero() {
+		result["expires"] = tokenTime(&o.Expires)
+	}
+	if !a.JSON {
+		fmt.Fprintf(a.Stderr, "created token %s for %s\nhint: store the token now: it cannot be shown again\n", id, cli.Printable(user))
+	}
+	return a.Print(token+"\n", result)
+}
+
+// tokenTime formats a time. It returns "" for nil.
+func tokenTime(t *time.Time) string {
+	if t == nil {
+		return ""
+	}
+	return t.UTC().Format(time.RFC3339)
+}
+
+func (a *app) tokenListCommand() *cobra.Command {
+	return a.withOptionalUser(&cobra.Command{
+		Use: "list", Aliases: []string{"ls"}, Short: "List the tokens of one user, or of all that you may see",
+		Example: "  zue-client token list --user shop\n  zue-client token list shop --user root",
+	}, func(_ *cobra.Command, args []string) (userAction, error) {
+		return func(ctx context.Context, c *client.Client) error {
+			users, err := c.Users(ctx)
+			if err != nil {
+				return err
+			}
+			if len(args) == 0 {
+				return a.printTokens(users)
+			}
+			i := slices.IndexFunc(users, func(u api.User) bool { return u.Name == args[0] })
+			if i < 0 {
+				return fmt.Errorf("there is no user %s, or only an administrator may see it", args[0])
+			}
+			return a.printTokens(users[i : i+1])
+		}, nil
+	})
+}
+
+func (a *app) printTokens(users []api.User) error {
+	type row struct {
+		ID      string `json:"id"`
+		User    string `json:"user"`
+		Label   string `json:"label,omitempty"`
+		Created string `json:"created"`
+		Expires string `json:"expires,omitempty"`
+		Expired bool   `json:"expired"`
+	}
+	var t cli.Table
+	rows, now := []row{}, time.Now()
+	t.Add("id\tuser\tcreated\texpires\tlabel")
+	for _, u := range users {
+		for _, token := range u.Tokens {
+			r := row{token.ID, u.Name, token.Label, tokenTime(&token.Created), tokenTime(token.Expires), token.Expired(now)}
+			expires := cmp.Or(r.Expires, "never")
+			if r.Expired {
+				expires += " (expired)"
+			}
+			rows = append(rows, r)
+			t.Add("%s\t%s\t%s\t%s\t%s", cli.Printable(r.ID), cli.Printable(r.User), r.Created, expires, cli.Printable(cmp.Or(r.Label, "-")))
+		}
+	}
+	return a.Print(t.String(), rows)
+}
+
+func tokenIDs(u api.User) (ids []string) {
+	for _, token := range u.Tokens {
+		ids = append(ids, token.ID)
+	}
+	return ids
+}
+
+func (a *app) tokenRevokeCommand() *cobra.Command {
+	return a.withUsers(&cobra.Command{
+		Use: "revoke", Short: "Revoke a token, which ends its logins", ValidArgsFunction: cli.Positions(a.fromUsers(tokenIDs)),
+		Long:    "revoke revokes a token, which ends its logins. <id> is from \"token list\", or is the token itself.",
+		Example: "  zue-client token revoke 3f9a1c0b7e5d2a48 --user shop",
+	}, func(_ *cobra.Command, args []string) (userAction, error) {
+		id := args[0]
+		if strings.HasPrefix(id, api.TokenPrefix) { // the holder of a leaked token may not know its id
+			id = api.HashToken(id).ID()
+		}
+		return func(ctx context.Context, c *client.Client) error { return a.revokeToken(ctx, c, id) }, nil
+	}, "id")
+}
+
+func (a *app) revokeToken(ctx context.Context, c *client.Client, id string) error {
+	users, err := c.Users(ctx)
+	if err != nil {
+		return err
+	}
+	i := slices.IndexFunc(users, func(u api.User) bool { return slices.Contains(tokenIDs(u), id) })
+	if i < 0 {
+		return fmt.Errorf(`there is no token with the id %q that you may revoke: "zue-client token list" shows the ids`, id)
+	}
+	user := users[i].Name
+	if err := c.RevokeToken(ctx, user, id); err != nil {
+		return err
+	}
+	return a.Print(fmt.Sprintf("revoked token %s of %s\n", id, cli.Printable(user)), map[string]string{"id": id, "user": user})
+}

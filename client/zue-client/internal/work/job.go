@@ -1,0 +1,243 @@
+package work
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
+	"github.com/zue-log/zue/internal/recordtext"
+	"github.com/zue-log/zue/internal/units"
+)
+
+const (
+	// exitReject is EX_DATAERR of sysexits.h.
+	exitReject = 65
+	// A shell exits with these codes if it cannot run or find a program.
+	exitCannotRun, exitNotFound = 126, 127
+	// maxOutputBytes is the most that an acknowledgement can append.
+	maxOutputBytes = 5 << 20
+	// maxKeyBytes is the length of the longest key in ZUE_KEY. Linux starts no command with a variable of 128 KiB.
+	maxKeyBytes = 64 << 10
+)
+
+// job is one delivery of a record.
+type job struct {
+	recordtext.Record
+	receipt    string
+	deliveries int
+	last       bool // the group gives the record up if this delivery fails
+	lock       time.Duration
+	backoff    time.Duration // the group's delay after a first failure
+}
+
+func (j *job) String() string {
+	return fmt.Sprintf("offset %d of %s/%d", j.Offset, j.Topic, j.Partition)
+}
+
+// run runs the command for a job, and acknowledges it. An error ends the worker, because the next jobs would probably fail alike.
+// The end of ctx interrupts nothing, but limits the retries.
+func (w *queueWorker) run(ctx context.Context, j *job) error {
+	var output limitedBuffer
+	cmd := exec.Command(w.command[0], w.command[1:]...)
+	cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.Env = bytes.NewReader(j.Value), w.app.Stdout, w.app.Stderr, w.environment(j)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // a terminal sends Ctrl-C to the whole process group
+	if w.output != "" {
+		cmd.Stdout = &output
+	}
+	if err := cmd.Start(); err != nil {
+		return w.abandon(ctx, j, fmt.Errorf("start the command: %w", err))
+	}
+	renewing, stopRenewing := context.WithCancel(context.WithoutCancel(ctx))
+	var renewer sync.WaitGroup
+	var exited atomic.Bool
+	renewer.Go(func() { w.renew(renewing, j, &exited) }) // until the outcome is sent, which takes long on a full disk
+	defer renewer.Wait()
+	defer stopRenewing()
+	err := cmd.Wait()
+	exited.Store(true)
+
+	switch code := cmd.ProcessState.ExitCode(); {
+	case code == exitReject:
+		w.guard.succeed()
+		w.app.Warn("%v: %v: rejecting the record", j, err)
+		return w.acknowledge(ctx, j, "reject", nil)
+	case code == exitCannotRun || code == exitNotFound:
+		return w.handleFailure(ctx, j, lastingError{err})
+	case err != nil:
+		return w.handleFailure(ctx, j, err)
+	case output.exceeded:
+		return w.handleFailure(ctx, j, lastingError{fmt.Errorf("the command's output must be at most %s", units.ExactSize(maxOutputBytes))})
+	}
+	return w.accept(ctx, j, output.bytes)
+}
+
+// lastingError is a failure of a job that will not go away by waiting.
+type lastingError struct{ error }
+
+// accept accepts a job, and appends its output unless that is empty.
+func (w *queueWorker) accept(ctx context.Context, j *job, output []byte) error {
+	more := map[string]any{}
+	if len(output) > 0 {
+		more["appends"] = w.appends(j.Key, output)
+	}
+	err := w.acknowledge(ctx, j, "accept", more)
+	if err == nil {
+		w.guard.succeed()
+		return nil
+	}
+	refusal, refused := errors.AsType[*httpRefusal](err)
+	if !refused || len(output) == 0 {
+		return err
+	}
+	err = fmt.Errorf("append to %s: %w", w.output, err)
+	if refusal.status == http.StatusRequestEntityTooLarge || refusal.status == http.StatusUnprocessableEntity { // other outputs may fit
+		return w.handleFailure(ctx, j, lastingError{err})
+	}
+	return w.abandon(ctx, j, err)
+}
+
+// handleFailure releases a job that has failed, or postpones it if the job is probably not to blame.
+func (w *queueWorker) handleFailure(ctx context.Context, j *job, cause error) error {
+	if ctx.Err() != nil { // systemd, for example, sends its signal to the commands, too
+		w.app.Warn("%v: %v while work stops: this delivery does not count", j, cause)
+		return w.postpone(ctx, j, 0)
+	}
+	var streak failureStreak
+	if !w.countAll {
+		streak = w.guard.fail(time.Now(), j)
+	}
+	switch {
+	case streak.neverWorked && errors.As(cause, new(lastingError)):
+		return w.abandon(ctx, j, fmt.Errorf("%v: %v; the jobs remain in the queue: fix the command", j, cause))
+	case w.untilEmpty && streak.outlasts(w.giveUpAfter):
+		remain := "the jobs remain in the queue"
+		if !streak.neverWorked { // the first failures of the streak have counted
+			remain += `, except those that "zue-client group failed" lists`
+		}
+		return w.abandon(ctx, j, fmt.Errorf("the command has failed %s in a row, last with %v; %s: "+
+			"fix the command, or add --count-all-failures if the jobs are at fault", units.Count(streak.failures, "time"), cause, remain))
+	case streak.spares(j):
+		w.app.Warn("%v: %v: the command may be broken, so this delivery does not count", j, cause)
+		return w.postpone(ctx, j, max(j.backoff, streak.delay()))
+	case j.last:
+		w.app.Warn(`%v: %v in delivery %d, the last one: the record is dropped or becomes a dead letter; see "zue-client group failed"`,
+			j, cause, j.deliveries)
+	default:
+		w.app.Warn("%v: %v in delivery %d: releasing the record", j, cause, j.deliveries)
+	}
+	return w.acknowledge(ctx, j, "release", nil)
+}
+
+// postpone gives a record back without using up a delivery.
+func (w *queueWorker) postpone(ctx context.Context, j *job, delay time.Duration) error {
+	return w.acknowledge(ctx, j, "postpone", map[string]any{"delay": fmt.Sprint(delay.Milliseconds(), "ms")})
+}
+
+// abandon gives a record back before the worker stops, and returns the cause. The delivery does not count, because a supervisor may
+// start the worker again and again. Any delay lets other records go first.
+func (w *queueWorker) abandon(ctx context.Context, j *job, cause error) error {
+	return cmp.Or(cause, w.postpone(ctx, j, max(j.backoff, time.Millisecond)))
+}
+
+// checkOutput returns an error if the server would refuse the output of each job. The server checks the appends of an acknowledgement before
+// its receipts, so a receipt for no delivery tests them without an effect.
+func (w *queueWorker) checkOutput(ctx context.Context) error {
+	const noDelivery = "AAAAAAAAAAAAAAAAAAAAAAAAAA________________"
+	body := map[string]any{"accept": []string{noDelivery}, "appends": w.appends([]byte{}, []byte{})}
+	if err := w.api.call(ctx, w.newCall("acknowledge", body, nil)); err != nil && !isInvalidReceipt(err) {
+		return fmt.Errorf("append to %s: %w", w.output, err)
+	}
+	return nil
+}
+
+// appends returns the appends of an acknowledgement with one result.
+func (w *queueWorker) appends(key, value []byte) []any {
+	return []any{map[string]any{"topic": w.output, "records": []any{map[string][]byte{"key_base64": key, "value_base64": value}}}}
+}
+
+// environment returns the variables of a job's command.
+func (w *queueWorker) environment(j *job) []string {
+	all := slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "ZUE_KEY=") })
+	all = append(all, "ZUE_TOPIC="+j.Topic, fmt.Sprint("ZUE_PARTITION=", j.Partition), fmt.Sprint("ZUE_OFFSET=", j.Offset),
+		fmt.Sprint("ZUE_DELIVERY_COUNT=", j.deliveries))
+	switch {
+	case len(j.Key) > maxKeyBytes || bytes.IndexByte(j.Key, 0) >= 0:
+		w.app.Warn("%v: ZUE_KEY is not set, because the key has a zero byte or more than %s", j, units.ExactSize(maxKeyBytes))
+	case j.Key != nil:
+		all = append(all, "ZUE_KEY="+string(j.Key))
+	}
+	return all
+}
+
+// renew renews the lock of a job until ctx ends, or the server refuses.
+func (w *queueWorker) renew(ctx context.Context, j *job, exited *atomic.Bool) {
+	for lock := j.lock; cli.Pause(ctx, lock/3) == nil; {
+		var answer struct {
+			LockMillis int64 `json:"lock_ms"`
+		}
+		switch err := w.api.call(ctx, w.newCall("acknowledge", map[string]any{"renew": []string{j.receipt}}, &answer)); {
+		case err == nil:
+			lock = time.Duration(answer.LockMillis) * time.Millisecond
+		case isInvalidReceipt(err) && exited.Load(): // the outcome may have ended the lock
+			return
+		case isInvalidReceipt(err):
+			w.app.Warn("%v: the lock is lost, or the group allows no renewals: another worker may get the record", j)
+			return
+		case ctx.Err() == nil:
+			w.app.Warn("%v: renew the lock: %v", j, err)
+		}
+	}
+}
+
+// acknowledge sends the outcome of a job, with more members for the request. A lost lock is no error.
+func (w *queueWorker) acknowledge(ctx context.Context, j *job, outcome string, more map[string]any) error {
+	body := map[string]any{outcome: []string{j.receipt}}
+	maps.Copy(body, more)
+	call, finishing := w.newCall("acknowledge", body, nil), context.WithoutCancel(ctx)
+	err := w.api.call(finishing, call)
+	for w.retries(ctx, err) {
+		err = w.api.call(finishing, call)
+	}
+	switch {
+	case err == nil:
+		return nil
+	case isInvalidReceipt(err):
+		w.app.Warn("%v: the lock is lost: the group delivers the record again, unless an unanswered attempt to %s it has succeeded", j, outcome)
+		return nil
+	case errors.Is(err, errUnavailable):
+		err = cli.MaybeApplied(err)
+	}
+	return fmt.Errorf("%s %v: %w", outcome, j, err)
+}
+
+func isInvalidReceipt(err error) bool {
+	refusal, ok := errors.AsType[*httpRefusal](err)
+	return ok && refusal.Type == "urn:zue:problem:invalid-receipt"
+}
+
+// limitedBuffer keeps up to maxOutputBytes. Its writes never fail, so that the command's exit code is its own.
+type limitedBuffer struct {
+	bytes    []byte
+	exceeded bool
+}
+
+func (b *limitedBuffer) Write(p []byte) (int, error) {
+	b.exceeded = b.exceeded || len(b.bytes)+len(p) > maxOutputBytes
+	if !b.exceeded {
+		b.bytes = append(b.bytes, p...)
+	}
+	return len(p), nil
+}
