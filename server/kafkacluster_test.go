@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/kafka"
 	"github.com/zue-log/zue/storage"
@@ -25,7 +26,7 @@ import (
 
 func versionsOf(r kmsg.Request) kmsg.ApiVersionsResponseApiKey {
 	all := kafka.Versions()
-	return all[slices.IndexFunc(all, func(api kmsg.ApiVersionsResponseApiKey) bool { return api.ApiKey == r.Key() })]
+	return all[slices.IndexFunc(all, func(v kmsg.ApiVersionsResponseApiKey) bool { return v.ApiKey == r.Key() })]
 }
 
 // askKafka sends a request in its newest version that has names, and returns the answer. Unlike a client, it never tries again.

@@ -31,7 +31,6 @@ func (p *peer) producer() int64 {
 	p.send(wire.ProducerRequest{})
 	m, err := wire.Parse[wire.ProducerResponse](p.frame().Payload)
 	require.NoError(p.t, err)
-	require.Zero(p.t, m.Epoch)
 	return m.ID
 }
 

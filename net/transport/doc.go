@@ -9,7 +9,7 @@
 //
 // # Authentication
 //
-// net/PROTOCOL.md describes the handshake. Each end names itself and the node that it expects, and proves that it has
+// net/PEERS.md describes the handshake. Each end names itself and the node that it expects, and proves that it has
 // the cluster's secret, if there is one. The secret authenticates nodes only when they connect. Frames are neither
 // encrypted nor authenticated, unless the connections are [TLSConn]s.
 //

@@ -56,6 +56,9 @@ func (s *Schema) Decode(text []byte, argument any) error {
 	if err := recordtext.Decode(text, &members); err != nil {
 		return fault.New(fault.InvalidRequest, "the argument %w", err)
 	}
+	if members == nil {
+		return fault.New(fault.InvalidRequest, "the argument must be a JSON object")
+	}
 	var result huma.ValidateResult
 	huma.Validate(s.registry, s.Schema, huma.NewPathBuffer(nil, 0), huma.ModeWriteToServer, members, &result)
 	var violations []string

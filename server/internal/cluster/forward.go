@@ -18,7 +18,7 @@ import (
 )
 
 // A node forwards requests on the connections that the nodes keep for replication. So a forwarded request needs no login, and
-// no place among the leader's clients. net/PROTOCOL.md has the frames.
+// no place among the leader's clients. net/PEERS.md has the frames.
 
 const (
 	// forwardTimeout limits how long a node waits for the leader's answer.

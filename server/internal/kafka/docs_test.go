@@ -57,8 +57,12 @@ func TestRequestsReferencePage(t *testing.T) {
 	page += missingRequests + nativeHead + reference.Header("type", "request")
 	for i := range 256 {
 		if name, isRequest := strings.CutSuffix(wire.Type(i).String(), "_request"); isRequest {
-			// tools/docs checks the anchor, so each request needs its section in PROTOCOL.md.
-			link := fmt.Sprintf("[%s](../../net/PROTOCOL.md#0x%02x-%s-request)", reference.Code(name), i, strings.ReplaceAll(name, "_", "-"))
+			// tools/docs checks the anchor, so each request needs its section.
+			file := "PROTOCOL.md"
+			if name == "import" || strings.HasPrefix(name, "snapshot") {
+				file = "BULK.md"
+			}
+			link := fmt.Sprintf("[%s](../../net/%s#0x%02x-%s-request)", reference.Code(name), file, i, strings.ReplaceAll(name, "_", "-"))
 			page += reference.Row(fmt.Sprintf("0x%02X", i), link)
 		}
 	}

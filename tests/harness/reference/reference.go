@@ -2,7 +2,7 @@
 // package that has its data. "go generate" runs these tests with -update.
 package reference
 
-//go:generate go test -C ../../.. ./client/zue-client ./server/zue-server ./tools/deploy ./server/internal/groups ./server/internal/kafka ./server/internal/web -run ReferencePage -update
+//go:generate go test -C ../../.. ./client/zue-client ./server/zue-server ./tools/deploy ./server/internal/groups ./server/internal/kafka ./server/internal/web ./server -run ReferencePage -update
 
 import (
 	"flag"
