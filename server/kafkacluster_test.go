@@ -26,7 +26,7 @@ import (
 
 func versionsOf(r kmsg.Request) kmsg.ApiVersionsResponseApiKey {
 	all := kafka.Versions()
-	return all[slices.IndexFunc(all, func(api kmsg.ApiVersionsResponseApiKey) bool { return api.ApiKey == r.Key() })]
+	return all[slices.IndexFunc(all, func(v kmsg.ApiVersionsResponseApiKey) bool { return v.ApiKey == r.Key() })]
 }
 
 // askKafka sends a request in its newest version that has names, and returns the answer. Unlike a client, it never tries again.

@@ -33,7 +33,7 @@ func (c *Coordinator) resetGroup(caller *broker.Caller, r api.Reset) (result api
 	case err != nil:
 		return result, err
 	case r.Share && !shares:
-		return result, fault.New(fault.ChangeRefused, "group %.250q exists, and is not a share group: delete it, or use another name", r.Group)
+		return result, fault.New(fault.Contradiction, "group %.250q exists, and is not a share group: delete it, or use another name", r.Group)
 	}
 	offsets, err := c.planReset(caller, &r, old)
 	if err != nil {
@@ -108,7 +108,7 @@ func (c *Coordinator) planReset(caller *broker.Caller, r *api.Reset, base progre
 		offsets = append(offsets, selected...)
 	}
 	if len(offsets) == 0 {
-		return nil, fault.New(fault.ChangeRefused, "there is no offset for these partitions to start from")
+		return nil, fault.New(fault.Contradiction, "there is no offset for these partitions to start from")
 	}
 	if err := caller.Meter.Take(len(offsets) * shownMemory); err != nil {
 		return nil, err
@@ -135,7 +135,7 @@ func topicsToReset(r *api.Reset, base progress) ([]string, error) {
 	case base.hidden > 0:
 		return nil, fault.New(fault.TopicForbidden, "the group also has offsets in topics that the user may not read: name a topic")
 	case len(base.offsets) == 0:
-		return nil, fault.New(fault.ChangeRefused, "the group has no offsets that say which topics to reset: name a topic")
+		return nil, fault.New(fault.Contradiction, "the group has no offsets that say which topics to reset: name a topic")
 	default:
 		topics = topicsOf(base.offsets)
 	}
@@ -156,7 +156,7 @@ type resetTarget struct {
 func targetOf(r *api.Reset, base progress) (t resetTarget, err error) {
 	ways := []bool{r.To != "", r.Shift != nil, r.ToGroup != "", len(r.Offsets) > 0}
 	if len(slices.DeleteFunc(ways, func(given bool) bool { return !given })) != 1 {
-		return t, fault.New(fault.ChangeRefused, "a reset needs exactly one of to, shift, to_group and offsets")
+		return t, fault.New(fault.Contradiction, "a reset needs exactly one of to, shift, to_group and offsets")
 	}
 	if r.To != "" {
 		return parseTarget(r.To)
@@ -191,16 +191,16 @@ func parseTarget(to string) (resetTarget, error) {
 	if at, err := time.Parse(time.RFC3339, to); err == nil {
 		return resetTarget{time: &at}, nil
 	}
-	return resetTarget{}, fault.New(fault.ChangeRefused, "to %q: must be earliest, latest, an offset, or a time such as 2026-01-05T10:00:00Z", to)
+	return resetTarget{}, fault.New(fault.Contradiction, "to %q: must be earliest, latest, an offset, or a time such as 2026-01-05T10:00:00Z", to)
 }
 
 func (t *resetTarget) add(o api.NewOffset) error {
 	if _, twice := t.byTopic[o.Topic][o.Partition]; twice {
-		return fault.New(fault.ChangeRefused, "%s/%d is given twice", o.Topic, o.Partition)
+		return fault.New(fault.Contradiction, "%s/%d is given twice", o.Topic, o.Partition)
 	}
 	offset := groups.Offset{Next: int64(o.Offset), Metadata: o.Metadata}
 	if offset.Check() != nil {
-		return fault.New(fault.ChangeRefused, "the metadata of %s/%d: must have at most %d characters", o.Topic, o.Partition, groups.MaxMetadata)
+		return fault.New(fault.Contradiction, "the metadata of %s/%d: must have at most %d characters", o.Topic, o.Partition, groups.MaxMetadata)
 	}
 	if t.byTopic[o.Topic] == nil {
 		t.byTopic[o.Topic] = map[int32]groups.Offset{}
