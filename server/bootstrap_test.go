@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/rebuild"
@@ -251,7 +252,7 @@ func TestMistypedAddressCannotStopAnotherServer(t *testing.T) {
 	c.nodes[0].stop()
 	other := newServers(t, t.TempDir(), 1).nodes[0]
 	led := c.leader()
-	led.add(other) // as the new address of node 1
+	require.NoError(t, connect(t, led.addr, client.Options{}).AddNode(t.Context(), api.NewNode{Node: 1, Address: other.addr, Replace: true}))
 	led.awaitWarning("belongs to cluster")
 	other.requireNotSuperseded()
 }

@@ -19,17 +19,26 @@ func (c *Cluster) Listed(node uint16) (address string, known bool) {
 	return "", false
 }
 
-// AgainstAdding returns why a node must not be added or replaced, or "". There must be a leader.
-func (c *Cluster) AgainstAdding(n api.NewNode) string {
+// AgainstNumber returns why a new node cannot have its number, or why there is no node to replace, or "". There must be a leader.
+func (c *Cluster) AgainstNumber(n api.NewNode) string {
 	listed, known := c.Listed(n.Node)
 	switch {
-	case known && listed == n.Address: // a repeated request
-		return ""
-	case known && !n.Replace:
+	case !n.Replace && known && listed != n.Address:
 		return fmt.Sprintf(`node %d is in the cluster already, at %s: choose another number, or use "cluster replace" if that machine is gone`,
 			n.Node, cmp.Or(listed, c.Node(n.Node).Address, n.Leader, "this server"))
 	case n.Replace && !known && !c.IsMember(n.Node):
 		return fmt.Sprintf(`node %d is not in the cluster: use "cluster add" for a new node`, n.Node)
+	}
+	return ""
+}
+
+// AgainstAdding returns why a node must not be added or replaced, or "". There must be a leader.
+func (c *Cluster) AgainstAdding(n api.NewNode) string {
+	if listed, known := c.Listed(n.Node); known && listed == n.Address { // a repeated request
+		return ""
+	}
+	if reason := c.AgainstNumber(n); reason != "" {
+		return reason
 	}
 	if old := c.Node(n.Node); old != nil && old.Status != nil {
 		sameMachine := old.Address == n.Address || old.Status.Cluster.Incarnation == n.Incarnation

@@ -79,8 +79,10 @@ type TopicRights struct {
 
 // SettingDetails describes a setting in [TopicDetails].
 type SettingDetails struct {
-	Setting
+	Name    string `json:"name"`
+	Value   string `json:"value"`
 	Default string `json:"default"`
+	Own     bool   `json:"own" doc:"The topic has set it."`
 }
 
 // TopicLookup is the argument of [LookUpTopics].

@@ -65,13 +65,16 @@ func runPage(t *testing.T, path string) {
 }
 
 // schemathesisConfig has all checks. It allows the status 422 for requests that match the description, because a schema cannot say what
-// the settings of a topic accept.
+// the settings of a topic accept, and 401, because only a key can add the first user. It leaves the nodes of its cluster alone.
 const schemathesisConfig = `
 parameters = { "query.wait" = "10ms" }
 [checks.positive_data_acceptance]
-expected-statuses = ["2xx", "404", "409", "422", "503", "504"]
+expected-statuses = ["2xx", "401", "404", "409", "422", "503", "504"]
 [checks.not_a_server_error]
 expected-statuses = ["2xx", "3xx", "4xx", "503", "504"] # an election on a busy machine
+[[operations]]
+include-path-regex = "^/v1/cluster/(add|remove|transfer)$"
+enabled = false
 `
 
 // TestOpenAPI lets schemathesis send valid and invalid requests to a follower, and compare the answers with /v1/openapi.json.

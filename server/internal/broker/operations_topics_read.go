@@ -153,7 +153,7 @@ func describeTopic(c *Caller, in api.TopicName) (out api.TopicDetails, err error
 	all, err := c.Settings(t.Name)
 	for _, s := range all {
 		if s.Effective || s.Own {
-			out.Settings = append(out.Settings, api.SettingDetails{Setting: s.Setting, Default: s.Default})
+			out.Settings = append(out.Settings, api.SettingDetails{Name: s.Name, Value: s.Value, Default: s.Default, Own: s.Own})
 		}
 	}
 	return out, err

@@ -99,11 +99,17 @@ func (a *app) join(ctx context.Context, s cli.Server, n newcomer, replace, force
 	if err != nil {
 		return err
 	}
+	request := api.NewNode{Node: n.node, Address: n.address, Replace: replace, Force: force}
+	if sv.Leader != nil { // the leader checks this, too, but checkNewcomer would first advise starting a node with the wrong number
+		if reason := sv.AgainstNumber(request); reason != "" {
+			return errors.New(reason)
+		}
+	}
 	st, err := a.checkNewcomer(ctx, sv, n)
 	if err != nil {
 		return err
 	}
-	request := api.NewNode{Node: n.node, Address: n.address, Replace: replace, Incarnation: st.Cluster.Incarnation, Force: force}
+	request.Incarnation = st.Cluster.Incarnation
 	w := &waiter{patience: a.Timeout}
 	for {
 		reason := "no node leads"
