@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -215,7 +216,7 @@ func do[T any](ctx context.Context, l *link, r *request, parse func([]byte) (T, 
 			}
 			l = l.client.lead
 		}
-		if !l.client.worthRetrying(err) {
+		if !l.client.worthRetrying(err) || r.once && r.repeated {
 			if errors.Is(err, ErrElsewhere) {
 				l.leave(cn, err) // so that the next request goes to the leader
 			}
@@ -225,7 +226,8 @@ func do[T any](ctx context.Context, l *link, r *request, parse func([]byte) (T, 
 			}
 			return none, err
 		}
-		if soon := l.leave(cn, err); stop == nil {
+		soon := l.leave(cn, err)
+		if stop == nil {
 			stop = p.wait(ctx, l.client, soon)
 		}
 		if namedLeader(err) != "" {
@@ -311,7 +313,7 @@ func (c *Client) worthRetrying(err error) bool {
 
 // Status is the status of a server and its log.
 type Status struct {
-	wire.Status
+	api.Status
 
 	// Received is the time at which the status arrived. Address is the server's address. JSON is its complete response, which
 	// may have more fields than Status.
@@ -329,16 +331,16 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 }
 
 func statusRequest() *request {
-	return newRequest(subject{op: OpStatus}, wire.StatusRequest{}, wire.TypeStatusResponse)
+	return newRequest(subject{op: OpStatus}, wire.CallRequest{Operation: api.GetStatus.Name, Argument: []byte("{}")}, wire.TypeCallResponse)
 }
 
 func parseStatus(payload []byte) (Status, error) {
-	m, err := wire.Parse[wire.StatusResponse](payload)
+	m, err := wire.Parse[wire.CallResponse](payload)
 	if err != nil {
 		return Status{}, err
 	}
-	st := Status{JSON: bytes.Clone(m.JSON)}
-	if err := json.Unmarshal(m.JSON, &st); err != nil {
+	st := Status{JSON: bytes.Clone(m.Result)}
+	if err := json.Unmarshal(m.Result, &st); err != nil {
 		return Status{}, fmt.Errorf("status: %w", err)
 	}
 	return st, nil

@@ -19,41 +19,41 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// api is a client of the HTTP API of one node.
-type api struct {
+// httpAPI is a client of the HTTP API of one node.
+type httpAPI struct {
 	t      testing.TB
 	addr   string
 	header http.Header
 	client *http.Client
 }
 
-func newAPI(t testing.TB, addr string) *api {
+func newAPI(t testing.TB, addr string) *httpAPI {
 	transport := &http.Transport{MaxIdleConnsPerHost: 100}
 	t.Cleanup(transport.CloseIdleConnections)
-	return &api{t, addr, http.Header{}, &http.Client{Transport: transport}}
+	return &httpAPI{t, addr, http.Header{}, &http.Client{Transport: transport}}
 }
 
 // with returns a client with a further header, and the same connections.
-func (a *api) with(name, value string) *api {
+func (a *httpAPI) with(name, value string) *httpAPI {
 	b := *a
 	b.header = a.header.Clone()
 	b.header.Set(name, value)
 	return &b
 }
 
-func (a *api) as(user string) *api {
+func (a *httpAPI) as(user string) *httpAPI {
 	r := http.Request{Header: http.Header{}}
 	r.SetBasicAuth(user, passwordOf(user))
 	return a.with("Authorization", r.Header.Get("Authorization"))
 }
 
 // send sends a request such as "GET /v1/topics". The caller closes the answer's body.
-func (a *api) send(route, body string) (*http.Response, error) {
+func (a *httpAPI) send(route, body string) (*http.Response, error) {
 	method, path, _ := strings.Cut(route, " ")
 	r, err := http.NewRequestWithContext(a.t.Context(), method, "http://"+a.addr+path, strings.NewReader(body))
 	if err != nil {
@@ -63,7 +63,7 @@ func (a *api) send(route, body string) (*http.Response, error) {
 	return a.client.Do(r)
 }
 
-func (a *api) call(route, body string) (status int, answer string) {
+func (a *httpAPI) call(route, body string) (status int, answer string) {
 	a.t.Helper()
 	r, err := a.send(route, body)
 	require.NoError(a.t, err)
@@ -77,7 +77,7 @@ func (a *api) call(route, body string) (status int, answer string) {
 }
 
 // want returns the answer to a request, which must have this status.
-func (a *api) want(status int, route, body string) string {
+func (a *httpAPI) want(status int, route, body string) string {
 	a.t.Helper()
 	got, answer := a.call(route, body)
 	require.Equal(a.t, status, got, "%s: %.1000s", route, answer)
@@ -101,7 +101,7 @@ type apiPage struct {
 	Scanned, Remaining int
 }
 
-func (a *api) page(path string) apiPage {
+func (a *httpAPI) page(path string) apiPage {
 	a.t.Helper()
 	return decoded[apiPage](a.t, a.want(http.StatusOK, "GET "+path, ""))
 }
@@ -114,7 +114,7 @@ func (p apiPage) values() (values []string) {
 }
 
 // put appends a record to a partition.
-func (a *api) put(topic string, partition int, value string) {
+func (a *httpAPI) put(topic string, partition int, value string) {
 	a.t.Helper()
 	a.want(http.StatusOK, "POST /v1/topics/"+topic+"/records", fmt.Sprintf(`{"records":[{"partition":%d,"key":"k","value":%q}]}`, partition, value))
 }
@@ -126,7 +126,7 @@ type stream struct {
 	id string // of the last event
 }
 
-func (a *api) follow(path string) *stream {
+func (a *httpAPI) follow(path string) *stream {
 	a.t.Helper()
 	r, err := a.with("Accept", "text/event-stream").send("GET "+path, "")
 	require.NoError(a.t, err)
@@ -229,7 +229,7 @@ func TestAPIRefusals(t *testing.T) {
 		{404, "GET /v1/records?topics=two,default&partition=1", ``, "default has only"},
 		{409, "POST /v1/topics", `{"name":"two"}`, "topic-exists"},
 		{422, "PATCH /v1/topics/two", `{"partitions":3,"settings":{"retention.ms":"soon"}}`, "retention.ms"},
-		{404, "GET /v1/groups/none", ``, "there is no group"},
+		{404, "GET /v1/groups/none", ``, "does not exist"},
 		{404, "GET /v1/none", ``, "openapi.json"},
 		{405, "PUT /v1/topics", ``, "GET, HEAD, POST"},
 		{413, "GET /v1/topics?search=" + strings.Repeat("a", 20_000), ``, "the URL and the headers"},
@@ -345,7 +345,7 @@ func TestAPIRights(t *testing.T) {
 	offsets := kadm.Offsets{}
 	offsets.AddOffset("mine", 0, 0, -1)
 	offsets.AddOffset("theirs", 0, 0, -1)
-	require.NoError(t, c.root.Grant(t.Context(), "root", wire.Grant{Right: wire.RightRead, Pattern: "group:secret"}))
+	require.NoError(t, c.root.Grant(t.Context(), "root", api.Grant{Right: api.RightRead, Pattern: "group:secret"}))
 	for _, group := range []string{"g", "secret"} {
 		require.NoError(t, kadm.NewClient(c.kafka("root")).CommitAllOffsets(t.Context(), group, offsets))
 	}
@@ -365,6 +365,10 @@ func TestAPIRights(t *testing.T) {
 			{"GET /v1/topics/theirs", "", ""},
 			{"PATCH /v1/topics/mine", `{"settings":{"retention.ms":null}}`, ""},
 			{"GET /v1/groups/secret", "", ""},
+			{"GET /v1/groups/secret/settings", "", ""},
+			{"PATCH /v1/groups/g/settings", `{}`, ""},
+			{"POST /v1/groups/g/reset", `{"to_group":"secret","dry_run":true}`, ""},
+			{"POST /v1/groups/g/reset", `{"offsets":[{"topic":"theirs","partition":0,"offset":0}],"dry_run":true}`, ""},
 			{"POST /v1/groups/g/reset", `{"to":"start","topic":"mine"}`, "reader"},
 			{"POST /v1/groups/g/reset", `{"to":"start"}`, ""},
 			{"POST /v1/groups/g/reset", `{"to":"start","topic":"theirs","dry_run":true}`, ""},
@@ -378,6 +382,9 @@ func TestAPIRights(t *testing.T) {
 		}
 		a.as("writer").want(http.StatusForbidden, "POST /v1/topics/none/records", `{`+record+`}`)
 		a.as("writer").want(http.StatusForbidden, "DELETE /v1/topics/mine", "")
+		for _, route := range []string{"DELETE /v1/groups/g", "DELETE /v1/groups/g/offsets/theirs", "POST /v1/transactions/any/abort"} {
+			a.as("reader").want(http.StatusForbidden, route, "")
+		}
 		a.as("writer").want(http.StatusForbidden, "POST /v1/topics", `{"name":"new"}`)
 		for _, path := range []string{"/v1/groups", "/v1/groups/g", "/v1/topics", "/v1/users"} {
 			require.NotRegexp(t, "theirs|secret|root", a.as("reader").want(http.StatusOK, "GET "+path, ""))
@@ -409,7 +416,7 @@ func TestAPIStreamEndsWithItsLogin(t *testing.T) {
 	byPassword.want(t, `"first"`)
 	bearer.want(http.StatusUnauthorized, "GET /v1/users", "")
 
-	require.NoError(t, c.root.Revoke(ctx, "reader", wire.Grant{Right: wire.RightRead, Pattern: "mi*"}))
+	require.NoError(t, c.root.Revoke(ctx, "reader", api.Grant{Right: api.RightRead, Pattern: "mi*"}))
 	a.as("writer").put("mine", 0, "second")
 	byPassword.want(t, `"status":403`)
 	_, err = byPassword.next()
@@ -497,10 +504,21 @@ func TestAPIGroups(t *testing.T) {
 	require.NoError(t, kadm.NewClient(kafkaClient(t, c.nodes[0].addr)).CommitAllOffsets(t.Context(), name, offsets))
 	require.JSONEq(t, `{"count":1,"groups":[{"name":"a/b c","type":"classic","state":"Empty","members":0,"lag":2,"topics":["t"]}]}`, a.want(http.StatusOK, "GET /v1/groups?topic=t&search=B", ""))
 	require.JSONEq(t, `{"count":0,"groups":[]}`, a.want(http.StatusOK, "GET /v1/groups?topic=default", ""))
-	for to, want := range map[string][2]int{"start": {0, 0}, "end": {3, 1}, "2": {2, 1}, "1970-01-01T00:00:02Z": {1, 1}} {
+	for to, want := range map[string][2]int{"start": {0, 0}, "end": {3, 1}, "1": {1, 1}, "1970-01-01T00:00:02Z": {1, 1}} {
 		require.JSONEq(t, fmt.Sprintf(`{"offsets":[{"topic":"t","partition":0,"from":1,"to":%d},{"topic":"t","partition":1,"from":null,"to":%d}]}`, want[0], want[1]),
 			a.want(http.StatusOK, "POST "+path+"/reset", `{"dry_run":true,"to":"`+to+`"}`))
 	}
+	require.Contains(t, a.want(http.StatusConflict, "POST "+path+"/reset", `{"to":"2"}`), "offset 2 of t/1")
+	for _, body := range []string{`{}`, `{"to":"soon"}`, `{"to":"end","shift":1}`, `{"to":"end","share":true}`} {
+		a.want(http.StatusUnprocessableEntity, "POST "+path+"/reset", body)
+	}
+	a.want(http.StatusNoContent, "PATCH "+path+"/settings", `{"settings":{"share.delivery.count.limit":"7","share.isolation.level":null}}`)
+	require.Contains(t, a.want(http.StatusOK, "GET "+path+"/settings", ""), `"value":"7"`)
+	a.want(http.StatusOK, "POST /v1/groups/other/reset", `{"to_group":"a/b c","create":true}`)
+	require.Contains(t, a.want(http.StatusOK, "GET /v1/groups?after=b", ""), `{"count":1,"groups":[{"name":"other"`)
+	a.want(http.StatusNoContent, "DELETE /v1/groups/other", "")
+	require.JSONEq(t, `{"count":0,"transactions":[]}`, a.want(http.StatusOK, "GET /v1/transactions", ""))
+	a.want(http.StatusNotFound, "POST /v1/transactions/none/abort", "")
 	a.want(http.StatusOK, "POST "+path+"/reset", `{"to":"start"}`)
 	require.Contains(t, a.want(http.StatusOK, "GET "+path, ""), `"lag":4,"members":[],"offsets":[{"topic":"t","partition":0,"offset":0,"end":3,"lag":3},`)
 

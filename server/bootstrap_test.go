@@ -12,8 +12,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/rebuild"
+	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/cluster"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/bucket"
@@ -26,7 +29,7 @@ func (c *testCluster) grow() {
 	first := c.nodes[0]
 	for _, n := range c.nodes[1:] {
 		system := first.instance().broker.System()
-		_, err := system.AddNode(wire.AddNodeRequest{Node: uint16(n.id), Address: n.addr, Leader: first.addr})
+		_, err := broker.Call(&system, api.AddNode, api.NewNode{Node: uint16(n.id), Address: n.addr, Leader: first.addr, Force: true})
 		require.NoError(c.t, err)
 	}
 	c.whole(first.Status().EndOffset)
@@ -249,7 +252,7 @@ func TestMistypedAddressCannotStopAnotherServer(t *testing.T) {
 	c.nodes[0].stop()
 	other := newServers(t, t.TempDir(), 1).nodes[0]
 	led := c.leader()
-	led.add(other) // as the new address of node 1
+	require.NoError(t, connect(t, led.addr, client.Options{}).AddNode(t.Context(), api.NewNode{Node: 1, Address: other.addr, Replace: true}))
 	led.awaitWarning("belongs to cluster")
 	other.requireNotSuperseded()
 }
@@ -294,7 +297,7 @@ func TestBucketOfEarlierClusterPreventsBootstrap(t *testing.T) {
 	requireRefusal := func() {
 		for _, n := range c.nodes {
 			n.awaitWarning("zue-server restore")
-			require.Equal(t, wire.RoleWaiting, n.Status().Role)
+			require.Equal(t, api.RoleWaiting, n.Status().Role)
 			require.Error(t, n.Ready())
 		}
 		stopNodes(c.nodes...)

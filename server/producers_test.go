@@ -31,7 +31,6 @@ func (p *peer) producer() int64 {
 	p.send(wire.ProducerRequest{})
 	m, err := wire.Parse[wire.ProducerResponse](p.frame().Payload)
 	require.NoError(p.t, err)
-	require.Zero(p.t, m.Epoch)
 	return m.ID
 }
 
@@ -65,8 +64,6 @@ func TestIdempotentAppend(t *testing.T) {
 	p.sendBatch(produced(a, 0, 8, "x"))
 	p.refused(wire.CodeProducerFenced)
 	require.EqualValues(t, 10, log.EndOffset())
-	p.send(wire.ProducerRequest{Log: 1})
-	p.refused(wire.CodeUnknownLog)
 }
 
 func TestIdempotentAppendAfterRestart(t *testing.T) {

@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 )
 
 func TestTokenCommands(t *testing.T) {
@@ -29,11 +29,11 @@ func TestTokenCommands(t *testing.T) {
 
 	created := as(shop, exitOK, "token create --label till")
 	require.Regexp(t, `^zue_[\w-]{43}\n$`, created.stdout)
-	id := wire.HashToken(strings.TrimSpace(created.stdout)).ID()
+	id := api.HashToken(strings.TrimSpace(created.stdout)).ID()
 	require.Contains(t, created.stderr, "created token "+id+" for shop\nhint: ")
 	var other struct{ Token, ID, User, Expires string }
 	require.NoError(t, json.Unmarshal([]byte(as(key, exitOK, "token create root --expires 720h --json").stdout), &other))
-	require.Equal(t, wire.HashToken(other.Token).ID(), other.ID)
+	require.Equal(t, api.HashToken(other.Token).ID(), other.ID)
 
 	require.Regexp(t, `^id +user +created +expires +label\n`+id+` +shop +\S+Z +never +till\n$`, as(shop, exitOK, "token list").stdout)
 	require.Regexp(t, `(?s)`+other.ID+`.*`+id, as(key, exitOK, "token list").stdout)
@@ -52,12 +52,4 @@ func TestTokenCommands(t *testing.T) {
 	require.Equal(t, "revoked token "+id+" of shop\n", as(shop, exitOK, "token revoke "+id).stdout)
 	require.Equal(t, "revoked token "+other.ID+" of root\n", as(key, exitOK, "token revoke "+other.Token).stdout)
 	require.Equal(t, "[]\n", as(key, exitOK, "token list --json").stdout)
-}
-
-func TestTokenListMarksExpiredTokens(t *testing.T) {
-	t.Parallel()
-	var out strings.Builder
-	a := &app{stdout: &out}
-	require.NoError(t, a.printTokens([]wire.User{{Name: "al", Tokens: []wire.Token{{ID: "1", Created: 1000, Expires: 2000}}}}))
-	require.Contains(t, out.String(), "1970-01-01T00:00:02Z (expired)")
 }

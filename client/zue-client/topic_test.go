@@ -11,6 +11,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/tests/harness"
 	"github.com/zue-log/zue/tests/wiretest"
@@ -104,13 +106,13 @@ func TestTopicsFromStdin(t *testing.T) {
 	t.Parallel()
 	requests := 0
 	s := wiretest.Start(t, wiretest.Options{Script: func(_ int, f wire.Frame) *wiretest.Action {
-		if f.Type == wire.TypeTopicChangeRequest {
+		if wiretest.Calls(f, api.ChangeTopics) {
 			requests++
 		}
 		return nil
 	}})
 	var names strings.Builder
-	for i := range topicStep + 1 {
+	for i := range cli.TopicStep + 1 {
 		fmt.Fprintf(&names, "device-%d\n", i)
 	}
 	require.Equal(t, ok("created 5001 topics\n"), lines(t, s, names.String(), "topic create", "--stdin"))
@@ -126,7 +128,7 @@ $`, got.stderr)
 	got = lines(t, s, "c\ndevice-7\n", "topic create", "--stdin", "--json")
 	require.Regexp(t, `^{"created":1,"refused":\[{"topic":"device-7","error":"topic_exists: .+"}]}\n$`, got.stdout)
 
-	got = lines(t, s, "d\n"+strings.Repeat("x", wire.MaxTopicName+1)+"\n", "topic create", "--stdin")
+	got = lines(t, s, "d\n"+strings.Repeat("x", api.MaxTopicName+1)+"\n", "topic create", "--stdin")
 	require.Equal(t, exitFailed, got.code)
 	require.Equal(t, "created 1 topic\n", got.stdout)
 	require.Contains(t, got.stderr, "line 2 is too long for the name of a topic")
@@ -146,24 +148,6 @@ func TestInterruptedCreationOfTopics(t *testing.T) {
 	}()
 	got := runCommand(ctx, stdin, "topic", "create", "--nodes", s.Address(), "--stdin")
 	require.Equal(t, result{exitFailed, "created 0 topics\n", "zue-client: interrupted\n"}, got)
-}
-
-func TestConfirm(t *testing.T) {
-	t.Parallel()
-	for answer, want := range map[string]bool{"y\n": true, "YES": true, "n\n": false, "\n": false, "": false, "yellow\n": false} {
-		var stderr strings.Builder
-		a := &app{stdin: strings.NewReader(answer), stderr: &stderr}
-		err := a.askUser(t.Context(), "sure?")
-		require.Equal(t, want, err == nil, answer)
-		prompt := "sure? [y/N] "
-		if !strings.HasSuffix(answer, "\n") {
-			prompt += "\n"
-		}
-		require.Equal(t, prompt, stderr.String())
-	}
-	ended, cancel := context.WithCancel(t.Context())
-	cancel()
-	require.EqualError(t, (&app{stdin: strings.NewReader("y"), stderr: new(strings.Builder)}).askUser(ended, "sure?"), "interrupted: nothing was deleted")
 }
 
 func TestRecordsOfATopic(t *testing.T) {

@@ -24,7 +24,8 @@ type Run struct {
 func (r Reader) Merged(ranges []storage.PartitionRange, limit storage.Limit) (runs []Run, lease storage.Lease, err error) {
 	tiered := func(p storage.PartitionRange) bool { return !r.isLocal(p.Partition, p.Offset) }
 	if !slices.ContainsFunc(ranges, tiered) {
-		if runs, lease, err = r.localMerged(ranges, limit); !slices.ContainsFunc(ranges, tiered) {
+		runs, lease, err = r.localMerged(ranges, limit)
+		if !slices.ContainsFunc(ranges, tiered) {
 			return runs, lease, err
 		}
 		lease.Release()

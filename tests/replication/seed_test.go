@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -27,10 +28,10 @@ const (
 func (c *cluster) appendAll(values ...string) (offsets []uint64) {
 	c.t.Helper()
 	cl := c.dial()
-	ctx, cancel := context.WithTimeout(c.t.Context(), clusterTimeout)
-	defer cancel()
 	for _, v := range values {
+		ctx, cancel := context.WithTimeout(c.t.Context(), clusterTimeout) // for each append, so that the test judges no rate
 		offset, err := cl.Append(ctx, nil, []byte(v))
+		cancel()
 		require.NoError(c.t, err)
 		offsets = append(offsets, offset)
 	}
@@ -184,7 +185,7 @@ func TestHeartbeatAndInSyncStatus(t *testing.T) {
 	leader := c.leader()
 	c.waitEqual()
 	silent := c.nodes[leader.ID%3]
-	replica := func() (r wire.ReplicaStatus) {
+	replica := func() (r api.ReplicaStatus) {
 		st, err := leader.status()
 		require.NoError(t, err)
 		for _, r := range st.Cluster.Replicas {

@@ -5,6 +5,7 @@ import (
 	"path/filepath"
 	"sync"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -19,7 +20,7 @@ type Inventory struct {
 }
 
 // Inventory returns the inventory of this node, if the caller has a right on the cluster.
-func (c *Caller) Inventory(right wire.Right) (*Inventory, error) {
+func (c *Caller) Inventory(right api.Right) (*Inventory, error) {
 	if err := c.CheckCluster(right); err != nil {
 		return nil, err
 	}
@@ -81,8 +82,8 @@ func (b *Broker) measure(number uint32, u catalog.Usage) (int64, error) {
 }
 
 // Disk returns the data directory, and the state of its machine.
-func (v *Inventory) Disk() (dir string, host wire.HostStatus, err error) {
-	var st wire.Status
+func (v *Inventory) Disk() (dir string, host api.HostStatus, err error) {
+	var st api.Status
 	v.broker.Describe(&st)
 	dir, err = filepath.Abs(v.broker.Dir)
 	return dir, st.Host, v.broker.Fault(err)
@@ -90,23 +91,26 @@ func (v *Inventory) Disk() (dir string, host wire.HostStatus, err error) {
 
 // Quorum is the state of all members, which only the leader knows.
 type Quorum struct {
-	wire.ClusterStatus
+	api.ClusterStatus
 	// Committed and End are global offsets of the leader's log.
 	Committed, End uint64
 }
 
-var describeQuorum = onLeader("describe quorum", nil, func(b *Broker, _ struct{}) (Quorum, error) {
-	var st wire.Status
+var describeQuorum = api.Op[api.None, Quorum]{Name: "cluster.quorum", OnLeader: true}
+
+func (c *Caller) describeQuorum(api.None) (Quorum, error) {
+	b := c.broker
+	var st api.Status
 	committed := b.Log.EndOffset()
 	b.Cluster.Describe(&st, b.Sync)
 	return Quorum{*st.Cluster, committed, max(st.EndOffset, committed)}, nil
-})
+}
 
 // Quorum asks the leader for the state of all members. It needs the right describe on the cluster.
 func (c *Caller) Quorum() (Quorum, error) {
-	if err := c.CheckCluster(wire.RightDescribe); err != nil {
+	if err := c.CheckCluster(api.RightDescribe); err != nil {
 		return Quorum{}, err
 	}
-	q, _, err := describeQuorum(c, struct{}{})
+	q, _, err := attempt(c, describeQuorum, struct{}{})
 	return q, err
 }

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -28,14 +28,14 @@ type Pending[T any] struct {
 // begin begins a request, if the caller has the right read on the group.
 func begin[T any](c *Coordinator, caller *broker.Caller, group string, decide func(*txn.Machine, time.Time, func(T, error)) statelog.Change) *Pending[T] {
 	p := &Pending[T]{coordinator: c, done: make(chan error, 1)}
-	if err := caller.CheckGroup(wire.RightRead, group); err != nil {
+	if err := caller.CheckGroup(api.RightRead, group); err != nil {
 		p.done <- err
 		return p
 	}
 	leave, err := caller.Meter.EnterScan() // the request may visit all members, and other groups wait for that
 	if err == nil {
 		defer leave()
-		err = c.runner.Begin(c.broker.Limits.Stopping, func(m *txn.Machine, now time.Time) statelog.Change {
+		err = c.runner.Begin(c.limits.Stopping, func(m *txn.Machine, now time.Time) statelog.Change {
 			return decide(m, now, func(value T, err error) {
 				p.value = value
 				p.done <- c.fault(err)
@@ -63,7 +63,7 @@ func (p *Pending[T]) Wait(caller *broker.Caller) (none T, err error) {
 // Join is [groups.Machine.Join], or a [groups.MixedJoin] for a consumer group. The caller pays for the member.
 func (c *Coordinator) Join(caller *broker.Caller, group string, r groups.JoinRequest) *Pending[groups.JoinResponse] {
 	r.Owner = caller.Meter.Owner()
-	if caller.MayUseGroup(wire.RightRead, group) && c.hasConsumers(group) {
+	if caller.MayUseGroup(api.RightRead, group) && c.hasConsumers(group) {
 		a, err := c.joinConsumers(caller, group, &r)
 		p := &Pending[groups.JoinResponse]{coordinator: c, value: a, done: make(chan error, 1)}
 		p.done <- err
@@ -76,7 +76,7 @@ func (c *Coordinator) Join(caller *broker.Caller, group string, r groups.JoinReq
 
 // hasConsumers is [groups.Machine.HasConsumers]. If the result is out of date, the machine lets the client try again.
 func (c *Coordinator) hasConsumers(group string) bool {
-	_ = c.runner.Load(c.broker.Limits.Stopping) // the request's write gets the error, too
+	_ = c.runner.Load(c.limits.Stopping) // the request's write gets the error, too
 	return peek(c, func(m *txn.Machine, _ time.Time) bool { return m.HasConsumers(group) })
 }
 
@@ -91,8 +91,8 @@ func (c *Coordinator) joinConsumers(caller *broker.Caller, group string, r *grou
 	if err := checkSubscriber(caller, group, j.Heartbeat.Topics); err != nil {
 		return refusal, err
 	}
-	j.Heartbeat.TopicsVersion = c.broker.Node.Catalog().TopicsVersion()
-	err = c.write(caller, wire.RightRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+	j.Heartbeat.TopicsVersion = c.node.Catalog().TopicsVersion()
+	err = c.write(caller, api.RightRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 		if caller.Meter.Gone() {
 			return statelog.Change{}, errGone
 		}
@@ -108,7 +108,7 @@ func (c *Coordinator) joinConsumers(caller *broker.Caller, group string, r *grou
 		return refusal, err
 	}
 	var a groups.JoinResponse
-	err = c.write(caller, wire.RightRead, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
+	err = c.write(caller, api.RightRead, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
 		change, a, err = m.ReconcileClassic(now, group, j)
 		return change, err
 	})
@@ -127,11 +127,11 @@ func (c *Coordinator) Sync(caller *broker.Caller, group string, r groups.SyncReq
 
 // Heartbeat is [groups.Machine.Heartbeat]. It needs the right read, and waits only if it has news for the member.
 func (c *Coordinator) Heartbeat(caller *broker.Caller, group string, s groups.Sender) error {
-	if err := caller.CheckGroup(wire.RightRead, group); err != nil {
+	if err := caller.CheckGroup(api.RightRead, group); err != nil {
 		return err
 	}
 	// In a mixed group, the classic members may be the only ones that are running, so they too must notice new partitions.
-	r := groups.ConsumerRequest{Member: s.ID, TopicsVersion: c.broker.Node.Catalog().TopicsVersion()}
+	r := groups.ConsumerRequest{Member: s.ID, TopicsVersion: c.node.Catalog().TopicsVersion()}
 	needsAssignment := false
 	heartbeat := func(m *txn.Machine, now time.Time) error {
 		err := m.Heartbeat(now, group, s)
@@ -146,12 +146,12 @@ func (c *Coordinator) Heartbeat(caller *broker.Caller, group string, s groups.Se
 	if err == nil {
 		return nil
 	}
-	return c.read(caller, wire.RightRead, group, heartbeat)
+	return c.read(caller, api.RightRead, group, heartbeat)
 }
 
 // Leave is [groups.Machine.Leave]. refused is valid if err is nil.
 func (c *Coordinator) Leave(caller *broker.Caller, group string, members []groups.Sender) (refused []error, err error) {
-	err = c.write(caller, wire.RightRead, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
+	err = c.write(caller, api.RightRead, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
 		change, refused, err = m.Leave(now, group, members)
 		return change, err
 	})
@@ -169,7 +169,7 @@ func (c *Coordinator) Describe(caller *broker.Caller, names ...string) ([]Descri
 	all := make([]Description, len(names))
 	var allowed []*Description
 	for i, name := range names {
-		all[i].Name, all[i].Err = name, caller.CheckGroup(wire.RightDescribe, name)
+		all[i].Name, all[i].Err = name, caller.CheckGroup(api.RightDescribe, name)
 		if all[i].Err == nil {
 			allowed = append(allowed, &all[i])
 		}
@@ -183,7 +183,7 @@ func (c *Coordinator) Describe(caller *broker.Caller, names ...string) ([]Descri
 	if err := caller.Meter.Take(limit.GrowthFactor * size); err != nil {
 		return nil, err
 	}
-	err := c.runner.Read(c.broker.Limits.Stopping, func(m *txn.Machine, _ time.Time) error {
+	err := c.runner.Read(c.limits.Stopping, func(m *txn.Machine, _ time.Time) error {
 		for _, d := range allowed {
 			d.Description = m.Describe(d.Name)
 		}
@@ -203,15 +203,15 @@ func (c *Coordinator) List(caller *broker.Caller) (all []groups.Description, err
 	if err := caller.Meter.Take(c.measure((*txn.Machine).Count) * answeredMemory); err != nil {
 		return nil, err
 	}
-	err = c.runner.Read(c.broker.Limits.Stopping, func(m *txn.Machine, _ time.Time) error {
+	err = c.runner.Read(c.limits.Stopping, func(m *txn.Machine, _ time.Time) error {
 		all = m.List()
 		return nil
 	})
 	if err != nil {
 		return nil, fault.New(fault.NotCoordinator, "%v", err)
 	}
-	if !caller.MayUseCluster(wire.RightDescribe) {
-		all = slices.DeleteFunc(all, func(d groups.Description) bool { return !caller.MayUseGroup(wire.RightDescribe, d.Name) })
+	if !caller.MayUseCluster(api.RightDescribe) {
+		all = slices.DeleteFunc(all, func(d groups.Description) bool { return !caller.MayUseGroup(api.RightDescribe, d.Name) })
 	}
 	slices.SortFunc(all, func(a, b groups.Description) int { return cmp.Compare(a.Name, b.Name) })
 	return all, nil

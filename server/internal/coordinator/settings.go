@@ -2,11 +2,12 @@ package coordinator
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -14,48 +15,34 @@ import (
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
-// Any node accepts these requests, and passes them to the leader.
+var configuredGroups = api.Op[api.None, []string]{Name: "group.configured", OnLeader: true}
 
-// configuration has the requests, as [broker.Delegate] returns them.
-type configuration struct {
-	settings   func(*broker.Caller, string) ([]groups.Setting, error)
-	configure  func(*broker.Caller, SettingsChange) (struct{}, error)
-	configured func(*broker.Caller, struct{}) ([]string, error)
+func (c *Coordinator) handleSettings() {
+	broker.Handle(c.broker, api.DescribeGroupSettings, c.settings)
+	broker.Handle(c.broker, api.AlterGroup, c.configure)
+	broker.Handle(c.broker, configuredGroups, c.configured)
 }
 
-// Settings is [groups.Machine.Settings]. It needs the right describe-configs on the group, and a leader.
-func (c *Coordinator) Settings(caller *broker.Caller, group string) ([]groups.Setting, error) {
-	return c.configuration.settings(caller, group)
-}
-
-func (c *Coordinator) settings(caller *broker.Caller, group string) (all []groups.Setting, err error) {
-	err = c.read(caller, wire.RightDescribeConfigs, group, func(m *txn.Machine, _ time.Time) error {
-		all = m.Settings(group)
+func (c *Coordinator) settings(caller *broker.Caller, g api.GroupName) (all api.GroupSettings, err error) {
+	err = c.read(caller, api.RightDescribeConfigs, g.Group, func(m *txn.Machine, _ time.Time) error {
+		for _, s := range m.Settings(g.Group) {
+			all.Settings = append(all.Settings, api.GroupSetting(s))
+		}
 		return nil
 	})
 	return all, err
 }
 
-// SettingsChange changes settings of a group. Replace resets its other settings.
-type SettingsChange struct {
-	Group           string
-	Settings        []groups.SettingChange
-	Replace, DryRun bool
-}
-
-// Configure is [groups.Machine.Configure]. It needs the right alter-configs on the group, and a leader. A topic for dead letters
-// needs the right write. The caller pays for the settings.
-func (c *Coordinator) Configure(caller *broker.Caller, change SettingsChange) error {
-	_, err := c.configuration.configure(caller, change)
-	return err
-}
-
-func (c *Coordinator) configure(caller *broker.Caller, s SettingsChange) (struct{}, error) {
+func (c *Coordinator) configure(caller *broker.Caller, s api.GroupChange) (struct{}, error) {
+	var changes []groups.SettingChange
+	for _, name := range slices.Sorted(maps.Keys(s.Settings)) {
+		changes = append(changes, groups.SettingChange{Name: name, Value: s.Settings[name]})
+	}
 	by := groups.Author{Owner: caller.Meter.Owner(), User: caller.User().Name, MayWrite: func(topic string) error {
-		return caller.CheckTopic(wire.RightWrite, topic)
+		return caller.CheckTopic(api.RightWrite, topic)
 	}}
-	err := c.write(caller, wire.RightAlterConfigs, s.Group, func(m *txn.Machine, _ time.Time) (statelog.Change, error) {
-		change, err := m.Configure(s.Group, by, s.Settings, s.Replace)
+	err := c.write(caller, api.RightAlterConfigs, s.Group, func(m *txn.Machine, _ time.Time) (statelog.Change, error) {
+		change, err := m.Configure(s.Group, by, changes, s.Replace)
 		if s.DryRun {
 			change = statelog.Change{}
 		}
@@ -65,7 +52,7 @@ func (c *Coordinator) configure(caller *broker.Caller, s SettingsChange) (struct
 		return struct{}{}, err
 	}
 	var described []string
-	for _, setting := range s.Settings {
+	for _, setting := range changes {
 		described = append(described, setting.Name+"="+*cmp.Or(setting.Value, new("default")))
 	}
 	c.broker.LogChange(caller.Origin(), nil, "group altered", "group", s.Group, "settings", fault.Shorten(strings.Join(described, " ")), "replace", s.Replace)
@@ -74,14 +61,14 @@ func (c *Coordinator) configure(caller *broker.Caller, s SettingsChange) (struct
 
 // Configured returns the sorted names of the groups that have set a setting. It needs the right describe-configs on the cluster, and a leader.
 func (c *Coordinator) Configured(caller *broker.Caller) ([]string, error) {
-	return c.configuration.configured(caller, struct{}{})
+	return broker.Call(caller, configuredGroups, struct{}{})
 }
 
 func (c *Coordinator) configured(caller *broker.Caller, _ struct{}) (names []string, err error) {
-	if err := caller.CheckCluster(wire.RightDescribeConfigs); err != nil {
+	if err := caller.CheckCluster(api.RightDescribeConfigs); err != nil {
 		return nil, err
 	}
-	err = c.runner.Read(c.broker.Limits.Stopping, func(m *txn.Machine, _ time.Time) error {
+	err = c.runner.Read(c.limits.Stopping, func(m *txn.Machine, _ time.Time) error {
 		names = m.Configured()
 		return nil
 	})

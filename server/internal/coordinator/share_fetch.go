@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/statelog"
@@ -94,7 +95,7 @@ func (f *shareFetch) run() error {
 		f.prepareAcks()
 	}
 	for {
-		if err := cmp.Or(f.caller.CheckGroup(wire.RightRead, f.Group), f.resolve()); err != nil {
+		if err := cmp.Or(f.caller.CheckGroup(api.RightRead, f.Group), f.resolve()); err != nil {
 			return err
 		}
 		a, err := f.step()
@@ -123,7 +124,7 @@ func (f *shareFetch) run() error {
 			continue
 		}
 		// Locked offsets without a record were a gap, and records may follow it. A very long gap takes several requests.
-		skipped := len(a.Deliveries) > 0 && time.Since(deadline) < c.broker.Limits.Timeouts.Fetch
+		skipped := len(a.Deliveries) > 0 && time.Since(deadline) < c.limits.Timeouts.Fetch
 		if !skipped && !f.await(&a, time.Until(deadline)) {
 			return nil
 		}
@@ -132,10 +133,10 @@ func (f *shareFetch) run() error {
 
 // enterShare checks that the caller may read a group, and loads the machine. Before that, a name could still mean a deleted topic.
 func (c *Coordinator) enterShare(caller *broker.Caller, group string) error {
-	if err := caller.CheckGroup(wire.RightRead, group); err != nil {
+	if err := caller.CheckGroup(api.RightRead, group); err != nil {
 		return err
 	}
-	return c.broker.Fault(c.runner.Load(c.broker.Limits.Stopping))
+	return c.broker.Fault(c.runner.Load(c.limits.Stopping))
 }
 
 var errGroupDeleted = fault.New(fault.UnknownGroup, "the share group was deleted, or has never existed")
@@ -145,7 +146,7 @@ var errManyAcks = fault.New(fault.InvalidRequest, "a request can acknowledge rec
 func (f *shareFetch) prepareAcks() {
 	for i := range f.Acks {
 		a := &f.Acks[i]
-		number, err := f.caller.Resolve(wire.RightRead, &a.Partition)
+		number, err := f.caller.Resolve(api.RightRead, &a.Partition)
 		if i >= share.MaxQueues {
 			err = errManyAcks
 		}
@@ -166,7 +167,7 @@ func (f *shareFetch) resolve() error {
 		if p.Err != nil {
 			continue
 		}
-		number, err := f.caller.Resolve(wire.RightRead, &p.Ref)
+		number, err := f.caller.Resolve(api.RightRead, &p.Ref)
 		if concernsNode(err) {
 			return err
 		}
@@ -189,7 +190,7 @@ func (f *shareFetch) step() (a share.Acquisition, err error) {
 	if f.acks != nil && len(f.acks.Letters) > 0 {
 		defer c.broker.KeepTopics()()
 	}
-	err = c.runner.Begin(c.broker.Limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change) {
+	err = c.runner.Begin(c.limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change) {
 		if f.acks != nil {
 			change = c.acknowledgeIn(m, now, f.acks)
 		}
@@ -237,7 +238,7 @@ func (f *shareFetch) settle(deliveries []share.Delivery) {
 		return
 	}
 	c := f.coordinator
-	_ = c.runner.Begin(c.broker.Limits.Stopping, func(m *txn.Machine, _ time.Time) statelog.Change { // otherwise the locks run out
+	_ = c.runner.Begin(c.limits.Stopping, func(m *txn.Machine, _ time.Time) statelog.Change { // otherwise the locks run out
 		return m.Shares.Settle(f.Group, f.Holder, deliveries)
 	})
 }
@@ -307,7 +308,7 @@ func (f *shareFetch) startQueues(missing []int, settings *share.Settings) error 
 		positions = append(positions, f.searchStarts(searches, *reset.Age)...)
 	}
 	var refused error
-	err := c.runner.Write(c.broker.Limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
+	err := c.runner.Write(c.limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
 		change, refused = m.Shares.Start(now, f.Group, f.caller.Meter.Owner(), positions)
 		return change, nil
 	})
@@ -323,7 +324,7 @@ func (c *Coordinator) acknowledgeIn(m *txn.Machine, now time.Time, r *share.AckR
 
 // EndShareSession is [share.Machine.EndSession]. A server that stops leaves the locks alone, so that their deliveries do not count.
 func (c *Coordinator) EndShareSession(group string, h share.Holder) {
-	if c.broker.Limits.Stopping.Err() != nil {
+	if c.limits.Stopping.Err() != nil {
 		return
 	}
 	_ = c.runner.Peek(func(m *txn.Machine, _ time.Time) error { // without a machine, the locks run out
@@ -334,6 +335,6 @@ func (c *Coordinator) EndShareSession(group string, h share.Holder) {
 
 // deleted reports whether a partition was deleted.
 func (c *Coordinator) deleted(partition uint32) bool {
-	_, err := c.broker.Node.Catalog().Usage(partition)
+	_, err := c.node.Catalog().Usage(partition)
 	return errors.Is(err, catalog.ErrUnknown)
 }

@@ -6,16 +6,14 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/fault"
-	"github.com/zue-log/zue/server/internal/groups"
 )
 
 // IncrementalAlterConfigs changes some settings of topics and groups. Right: alter-configs on each resource. See alterConfigs for the rules.
 func init() {
-	register(api{
+	register(requestType{
 		key: kmsg.IncrementalAlterConfigs, min: 0, max: 1, answer: reply(incrementalAlterConfigs),
 		layout: []field{structs(fixed(1), text, structs(text, fixed(1), text)), fixed(1)},
 	})
@@ -92,7 +90,7 @@ func (s *session) alterConfigs(all []alteration, dryRun bool) []error {
 			errs[i] = fault.New(fault.InvalidRequest, "the name of the topic is empty")
 		default:
 			settings := slices.DeleteFunc(a.settings, removesUnknown)
-			changes = append(changes, broker.Change{Op: wire.AlterTopic, Name: a.name, Settings: settings, Replace: a.replace})
+			changes = append(changes, broker.Change{Op: api.AlterTopic, Name: a.name, Settings: settings, Replace: a.replace})
 			positions = append(positions, i)
 		}
 	}
@@ -105,21 +103,22 @@ func (s *session) alterConfigs(all []alteration, dryRun bool) []error {
 
 // alterGroup changes the settings of a group.
 func (s *session) alterGroup(a *alteration, b *brokers, dryRun bool) error {
-	if err := s.checkResource(a.configResource, wire.RightAlterConfigs, b); err != nil {
+	if err := s.checkResource(a.configResource, api.RightAlterConfigs, b); err != nil {
 		return err
 	}
-	change := coordinator.SettingsChange{Group: a.name, Replace: a.replace, DryRun: dryRun}
+	change := api.GroupChange{Group: a.name, Settings: map[string]*string{}, Replace: a.replace, DryRun: dryRun}
 	for _, c := range a.settings {
 		switch c.Op {
 		case broker.SetSetting:
-			change.Settings = append(change.Settings, groups.SettingChange{Name: c.Name, Value: &c.Value})
+			change.Settings[c.Name] = &c.Value
 		case broker.UnsetSetting:
-			change.Settings = append(change.Settings, groups.SettingChange{Name: c.Name})
+			change.Settings[c.Name] = nil
 		default:
 			return fault.New(fault.InvalidSetting, "%s: no setting of a group is a list", c.Name)
 		}
 	}
-	return s.options.Coordinator.Configure(&s.caller, change)
+	_, err := broker.Call(&s.caller, api.AlterGroup, change)
+	return err
 }
 
 // removesUnknown reports whether a change removes a setting that does not exist, which Kafka allows.
@@ -136,7 +135,7 @@ var idleNodeSettings = []string{
 // checkUnchanged accepts an alteration of a resource other than a topic or a group if nothing needs to happen. Kafka's tool for reassignments,
 // for example, sets and removes limits for the traffic between nodes.
 func (s *session) checkUnchanged(a *alteration, b *brokers) error {
-	if err := s.checkResource(a.configResource, wire.RightAlterConfigs, b); err != nil {
+	if err := s.checkResource(a.configResource, api.RightAlterConfigs, b); err != nil {
 		return err
 	}
 	if a.kind == kmsg.ConfigResourceTypeBrokerLogger && a.replace {

@@ -1,0 +1,348 @@
+package api
+
+// Status is the state of a server, its log and its cluster: the result of [GetStatus]. Later versions may add
+// fields, but not change existing ones.
+type Status struct {
+	// Role is "standalone" for the only node of a cluster, such as a single server. Otherwise, it is "leader",
+	// "follower", "candidate", "joining", "waiting", "removed", or "stopped" if the node has failed or is stopping.
+	Role     string  `json:"role"`
+	Version  string  `json:"version"`
+	Storage  string  `json:"storage_version"`
+	Protocol int     `json:"protocol_version"`
+	Uptime   float64 `json:"uptime_seconds"`
+	// FormatLevel is the cluster's format level, or 0 while this node does not know it. MaxFormatLevel is the highest level
+	// that the node's program knows.
+	FormatLevel    uint8 `json:"format_level"`
+	MaxFormatLevel uint8 `json:"max_format_level"`
+	// Sync is the server's --sync, and SyncMeaning explains what it guarantees.
+	Sync        string `json:"sync"`
+	SyncMeaning string `json:"sync_meaning"`
+
+	// FirstOffset is the first offset in the log. CommittedOffset is the end offset for readers. EndOffset is the
+	// offset that the next record will get. In a cluster, records between the last two are not committed yet.
+	FirstOffset uint64 `json:"first_offset"`
+	// FirstChainOffset is the first offset that [GetChain] can ask for. Entries before it may have been removed.
+	FirstChainOffset uint64 `json:"first_chain_offset"`
+	CommittedOffset  uint64 `json:"committed_offset"`
+	EndOffset        uint64 `json:"end_offset"`
+	LastIndex        uint64 `json:"last_index"`
+	DurableIndex     uint64 `json:"durable_index"`
+	Segments         int    `json:"segments"`
+	FileBytes        int64  `json:"file_bytes"`
+	// LiveBytes is the size of the batches that readers can read. DeadBytes is the size of removed batches that still
+	// take disk space.
+	LiveBytes int64 `json:"live_bytes"`
+	DeadBytes int64 `json:"dead_bytes"`
+	// Failed is the error because of which the log accepts no appends until the server is restarted; empty if there is
+	// none.
+	Failed string `json:"failed,omitempty"`
+	// BootstrapsAlone says that the server's command line would start a new cluster in an empty directory, without asking another node.
+	BootstrapsAlone bool `json:"bootstraps_alone,omitempty"`
+
+	Erasure ErasureStatus `json:"erasure"`
+	// CutFiles has the paths of the files with bytes that recovery has cut from the log, until an operator deletes them.
+	CutFiles []string       `json:"cut_files,omitempty"`
+	Host     HostStatus     `json:"host"`
+	Topics   TopicsStatus   `json:"topics"`
+	Security SecurityStatus `json:"security"`
+
+	Transactions TransactionsStatus `json:"transactions"`
+	// DroppedJobs counts the jobs that share groups have dropped, and that were neither redriven nor forgotten. Only the leader knows it.
+	DroppedJobs int `json:"dropped_jobs,omitempty"`
+	// QueuesFullOfDelays counts the partitions in which a share group delivers no new jobs, because too many wait for a retry.
+	QueuesFullOfDelays int `json:"queues_full_of_delays,omitempty"`
+	// Bucket is nil if the server has no bucket.
+	Bucket *BucketStatus `json:"bucket,omitempty"`
+
+	Connections    int `json:"connections"`
+	MaxConnections int `json:"max_connections"`
+
+	// Limits says how often the limits of the server have refused or delayed clients.
+	Limits []LimitStatus `json:"limits,omitempty"`
+
+	// Refusals has an element for each reason, other than a client's mistake, for which a server can refuse or fail appends.
+	Refusals []RefusalStatus `json:"refusals,omitempty"`
+
+	// Warnings are problems that need the attention of an operator, with what to do.
+	Warnings []string `json:"warnings,omitempty"`
+
+	// Cluster is the state of the cluster, as this node knows it. A single server is a cluster with one node.
+	Cluster *ClusterStatus `json:"cluster,omitempty"`
+}
+
+// Some values of [Status.Role].
+const (
+	RoleAlone   = "standalone"
+	RoleLeader  = "leader"
+	RoleJoining = "joining"
+	RoleWaiting = "waiting"
+	RoleRemoved = "removed"
+)
+
+// LimitStatus says how often clients have reached a limit since the server's start.
+type LimitStatus struct {
+	Name  string `json:"name"`
+	Count uint64 `json:"count"`
+	// SecondsAgo is the time since the last event. Problem describes the event and its remedy. Both are set only if
+	// Count is not 0.
+	SecondsAgo float64 `json:"seconds_ago,omitempty"`
+	Problem    string  `json:"problem,omitempty"`
+}
+
+// RefusalStatus says whether a server refuses or fails appends for one reason.
+type RefusalStatus struct {
+	Reason string `json:"reason"`
+	// Count is the number of batches and runs of single records that have failed since the server's start.
+	Count uint64 `json:"count"`
+	// Problem is set while the next append would fail, or appends have just failed. It says what to do.
+	Problem string `json:"problem,omitempty"`
+}
+
+// ErasureStatus says what keeps removed and overwritten records on the disk of a server.
+type ErasureStatus struct {
+	// OverdueSeconds is the time since the earliest deadline that the server has missed, or 0. Then Waiting says that the leader has
+	// not permitted the cleaning yet, and Obstacle is the error with which it fails. Without both, the server is still cleaning.
+	OverdueSeconds float64 `json:"overdue_seconds"`
+	Waiting        bool    `json:"waiting,omitempty"`
+	Obstacle       string  `json:"obstacle,omitempty"`
+	// TombstoneSeconds is how long tombstones, which contain keys, have waited until all nodes have compacted past them. It is 0
+	// until that is longer than the default of max.compaction.lag.ms.
+	TombstoneSeconds float64 `json:"tombstone_seconds,omitempty"`
+	// RetentionDisputed says that the server leads, and does not apply a retention flag because no majority of the nodes has confirmed it.
+	RetentionDisputed bool `json:"retention_disputed,omitempty"`
+	// BackupHolds says that a backup in progress keeps files open that the server has removed.
+	BackupHolds bool `json:"backup_holds,omitempty"`
+	// OldDirectories are former data directories that a restore, a salvage or damage has put aside.
+	OldDirectories []string `json:"old_directories,omitempty"`
+}
+
+// BucketStatus describes the continuous backup.
+type BucketStatus struct {
+	// Location, IntervalSeconds and KeepSeconds are the server's settings.
+	Location        string  `json:"location"`
+	IntervalSeconds float64 `json:"interval_seconds"`
+	KeepSeconds     float64 `json:"keep_seconds"`
+	// SentBytes, ScrubbedBytes and Failures count since the server's start.
+	SentBytes     int64  `json:"sent_bytes"`
+	Failures      uint64 `json:"failures"`
+	ScrubbedBytes int64  `json:"scrubbed_bytes"`
+	// Differs says that this node's bucket does not have the cluster's claim, or on the leader, that no majority of the nodes finds the claim.
+	Differs bool `json:"differs,omitempty"`
+	// Uploading says that this node leads. Otherwise the later fields are zero.
+	Uploading bool `json:"uploading"`
+	// LagSeconds is an upper bound for the age of the oldest acknowledged change that a restore would lack, or 0. It counts at most from this
+	// leader's election. EndOffset is the global offset before which a restore has all records; 0 while that is unknown.
+	LagSeconds float64 `json:"lag_seconds"`
+	EndOffset  uint64  `json:"end_offset"`
+	// NeedsBase says that the lag ends only when a new base is complete.
+	NeedsBase bool `json:"needs_base,omitempty"`
+	// HoldsCleaning says that the nodes keep removed records, because these are not uploaded yet.
+	HoldsCleaning bool `json:"holds_cleaning,omitempty"`
+	// Problem is the error of the last attempt. Damage describes a missing or damaged object.
+	Problem string `json:"problem,omitempty"`
+	Damage  string `json:"damage,omitempty"`
+	// LogDamaged says that Problem is damage in this node's log, and not a failure of the bucket.
+	LogDamaged bool `json:"log_damaged,omitempty"`
+	// Refused says that the leader uploads nothing, because this is the wrong bucket, or it has another cluster, history or version. Problem says which.
+	Refused bool `json:"refused,omitempty"`
+	// OldestBase and NewestBase are Unix times in milliseconds; 0: none is known. StoredBytes is the size of all objects.
+	OldestBase  int64 `json:"oldest_base,omitempty"`
+	NewestBase  int64 `json:"newest_base,omitempty"`
+	StoredBytes int64 `json:"stored_bytes"`
+	// Tier is set on followers, too.
+	Tier TierStatus `json:"tier,omitzero"`
+}
+
+// TierStatus describes the records of tiered topics.
+type TierStatus struct {
+	// Objects and Bytes count the objects that have records.
+	Objects int   `json:"objects"`
+	Bytes   int64 `json:"bytes"`
+	// KeptObjects also counts the objects that only a restore needs. When it reaches MaxObjects, tiering stops.
+	KeptObjects int `json:"kept_objects"`
+	MaxObjects  int `json:"max_objects"`
+	// EndOffset is the global offset after the last tiered record. Fetches of the whole log begin there.
+	EndOffset uint64 `json:"end_offset"`
+	// ReadBytes and ReadFailures count this node's downloads since its start. ReadProblem is the error of the last one, for five minutes.
+	ReadBytes    int64  `json:"read_bytes"`
+	ReadFailures uint64 `json:"read_failures"`
+	ReadProblem  string `json:"read_problem,omitempty"`
+
+	// The later fields are zero on followers. BacklogBytes have outlived their local retention, and are not in an object yet. LagSeconds is
+	// how long a partition has had enough of them for an upload, without a break.
+	BacklogBytes int64   `json:"backlog_bytes"`
+	LagSeconds   float64 `json:"lag_seconds"`
+	// Problem is the error of the last attempt to upload, copy or delete objects.
+	Problem string `json:"problem,omitempty"`
+	// Copying is the number of objects that must still be copied from a former bucket. All count until the leader has listed the bucket.
+	Copying int `json:"copying,omitempty"`
+	// Missing is the number of objects that no bucket has, as far as the leader knows. Damage describes the first one.
+	Missing int    `json:"missing,omitempty"`
+	Damage  string `json:"damage,omitempty"`
+}
+
+// TransactionsStatus describes the transactions of Kafka's clients. Followers report only the aborted ranges.
+type TransactionsStatus struct {
+	// IDs is the number of transactional ids, and Open is that of their open transactions.
+	IDs         int   `json:"ids"`
+	Open        int   `json:"open"`
+	MemoryBytes int64 `json:"memory_bytes"`
+	// Commits, Aborts and Timeouts count the transactions that this leader has ended. Aborts includes Timeouts.
+	Commits  uint64 `json:"commits"`
+	Aborts   uint64 `json:"aborts"`
+	Timeouts uint64 `json:"timeouts"`
+	// AbortedRanges is the number of aborted transactions whose records a member may still have. MaxAbortedRanges is its limit.
+	AbortedRanges    int `json:"aborted_ranges"`
+	MaxAbortedRanges int `json:"max_aborted_ranges"`
+	// Oldest is nil if no transaction is open.
+	Oldest *OpenTransaction `json:"oldest,omitempty"`
+}
+
+// OpenTransaction is a transaction that has not ended yet.
+type OpenTransaction struct {
+	// ID is the transactional id. It is empty if the client may not describe it.
+	ID             string  `json:"id,omitempty"`
+	AgeSeconds     float64 `json:"age_seconds"`
+	TimeoutSeconds float64 `json:"timeout_seconds"`
+	Partitions     int     `json:"partitions"`
+}
+
+// HostStatus describes the machine of a server, and settings that should be equal on all nodes.
+type HostStatus struct {
+	Now int64 `json:"now"` // Unix time in milliseconds
+	// FreeBytes and DiskBytes are the free space and the size of the disk with the log; 0: unknown.
+	FreeBytes int64 `json:"free_bytes"`
+	DiskBytes int64 `json:"disk_bytes"`
+	// ReserveBytes is the free space below which the disk has no room for records.
+	ReserveBytes int64 `json:"reserve_bytes"`
+	// MaxFiles is the number of files and connections that the server may open; 0: unknown.
+	MaxFiles uint64 `json:"max_files"`
+	// Settings has flags of the server by their names, and lines of cluster.conf as "<name> in cluster.conf".
+	Settings map[string]string `json:"settings,omitempty"`
+}
+
+// SecurityStatus says how a server is protected.
+type SecurityStatus struct {
+	// TLS is "off", "optional" or "required". CertificateExpires is a Unix time in seconds; 0 without TLS.
+	TLS                string `json:"tls"`
+	CertificateExpires int64  `json:"certificate_expires,omitempty"`
+	// FirstExpiry is like CertificateExpires, but also covers the intermediate certificates and those of the CAs. Expiring has a
+	// message for each of these certificates that expires within 14 days.
+	FirstExpiry int64    `json:"first_expiry,omitempty"`
+	Expiring    []string `json:"expiring,omitempty"`
+	// LoginRequired reports that the cluster has users.
+	LoginRequired bool `json:"login_required"`
+	// Secrets identifies the cluster's secrets that this node has loaded, in order: see [KeyUser].
+	Secrets []string `json:"secrets,omitempty"`
+	// Guests is the number of connections before their handshake or login. FailedLogins counts since the server's start.
+	Guests       int    `json:"guests"`
+	FailedLogins uint64 `json:"failed_logins"`
+}
+
+// TopicsStatus says which topics there are, and which of them are busy.
+type TopicsStatus struct {
+	// Count is the number of topics, and Partitions is that of their partitions. MaxPartitions is its limit.
+	Count         int `json:"count"`
+	Partitions    int `json:"partitions"`
+	MaxPartitions int `json:"max_partitions"`
+	// Importing is the number of topics that are being imported.
+	Importing int `json:"importing,omitempty"`
+	// Busiest are the topics with the most bytes per second, in descending order.
+	Busiest []TopicStatus `json:"busiest,omitempty"`
+}
+
+// TopicStatus says how large and how busy a topic is.
+type TopicStatus struct {
+	Name    string `json:"name"`
+	Records uint64 `json:"records"` // number of offsets that readers see
+	Bytes   uint64 `json:"bytes"`   // about the length of their batches
+	// The rates are averages over about 10 seconds.
+	RecordsPerSecond float64 `json:"records_per_second"`
+	BytesPerSecond   float64 `json:"bytes_per_second"`
+}
+
+// ClusterStatus is the state of a cluster, as one node knows it.
+type ClusterStatus struct {
+	// ID is the id of the cluster, 16 hexadecimal digits; empty if the node is not in a cluster yet.
+	ID string `json:"id,omitempty"`
+	// Node is the number of this node. Incarnation, 12 hexadecimal digits, changes when the node may have lost data.
+	Node        uint16 `json:"node"`
+	Incarnation string `json:"incarnation,omitempty"`
+	Address     string `json:"address"` // host:port, or empty if a single server does not know it
+	Term        uint64 `json:"term"`
+	// Leader is the number of the leader, or 0 if it is unknown. LeaderAddress is its host:port, or empty.
+	Leader        uint16 `json:"leader"`
+	LeaderAddress string `json:"leader_address,omitempty"`
+	// Quorum is the number of nodes that must have a record before it is acknowledged.
+	Quorum int `json:"quorum"`
+	// Voters and Learners are the members of the cluster, in ascending order.
+	Voters   []uint16 `json:"voters"`
+	Learners []uint16 `json:"learners,omitempty"`
+	// Changing reports that a change of the membership may be in progress.
+	Changing bool `json:"changing,omitempty"`
+	// Missing has the nodes that the first start of the cluster is waiting for.
+	Missing []uint16 `json:"missing,omitempty"`
+	// Nodes are the nodes of the cluster, members or not.
+	Nodes []NodeStatus `json:"nodes,omitempty"`
+	// Replicas are the other members. Only the leader reports them.
+	Replicas []ReplicaStatus `json:"replicas,omitempty"`
+	// InSync is the number of voters in sync, including the leader. Only the leader reports it.
+	InSync int `json:"in_sync,omitempty"`
+	// InSyncChanges counts how often a replica got in sync or fell out of sync while this node was the leader, since
+	// this node was started.
+	InSyncChanges uint64 `json:"in_sync_changes"`
+	// Damaged is the number of damaged places in the log of this node that are not repaired yet. Repaired is the number
+	// of entries that were repaired since this node was started.
+	Damaged  int    `json:"damaged,omitempty"`
+	Repaired uint64 `json:"repaired,omitempty"`
+	// FailedRepairs counts the repairs that the node has given up. Damaged does not include them.
+	FailedRepairs uint64 `json:"failed_repairs,omitempty"`
+}
+
+// UseExternal replaces the addresses at which clients reach the nodes by the external addresses.
+func (c *ClusterStatus) UseExternal() {
+	external := map[uint16]string{}
+	for i := range c.Nodes {
+		n := &c.Nodes[i]
+		n.Address, external[n.Node] = n.External, n.External
+	}
+	c.Address, c.LeaderAddress = external[c.Node], external[c.Leader]
+	for i := range c.Replicas {
+		c.Replicas[i].Address = external[c.Replicas[i].Node]
+	}
+}
+
+// NodeStatus is the state of a node of the cluster.
+type NodeStatus struct {
+	Node uint16 `json:"node"`
+	// Address is the host:port at which the client that has asked reaches the node; empty if it is unknown.
+	Address string `json:"address"`
+	// Listed is the host:port that the cluster has for the node: other nodes connect to it first.
+	Listed string `json:"listed,omitempty"`
+	// External is the host:port of its external listener, and Rack the place of its machine, if the node has announced them.
+	External string `json:"external,omitempty"`
+	Rack     string `json:"rack,omitempty"`
+	// Connected reports whether this node is connected to it. For the node itself, it is true.
+	Connected bool `json:"connected"`
+	// Trouble is the last error of the connection while it is down.
+	Trouble string `json:"trouble,omitempty"`
+}
+
+// ReplicaStatus is the state of a member, as the leader knows it.
+type ReplicaStatus struct {
+	Node        uint16 `json:"node"`
+	Incarnation string `json:"incarnation"`
+	Address     string `json:"address,omitempty"` // host:port, or empty if it is unknown
+	// Kind is "voter" or "learner". A learner becomes a voter when it has caught up.
+	Kind string `json:"kind"`
+	// InSync reports that the member has reported recently and that its lag is small.
+	InSync bool `json:"in_sync"`
+	// Lag is the number of records that the member lacks, or nil if it is unknown.
+	Lag *uint64 `json:"lag"`
+	// LastContactMillis is the time since the last message from the member.
+	LastContactMillis int64 `json:"last_contact_ms"`
+	// First, Committed and End are the offsets of its log that the member reported last.
+	First     uint64 `json:"first_offset"`
+	Committed uint64 `json:"committed_offset"`
+	End       uint64 `json:"end_offset"`
+}
