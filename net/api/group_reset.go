@@ -22,11 +22,11 @@ type Reset struct {
 	To      string      `json:"to,omitempty" maxLength:"64" example:"earliest" doc:"earliest or start, latest or end, an offset that all partitions have, or a time in RFC 3339."`
 	Shift   *int64      `json:"shift,omitempty" doc:"Add this number to each offset."`
 	ToGroup string      `json:"to_group,omitempty" maxLength:"1024" doc:"Take the offsets of this group."`
-	Offsets []NewOffset `json:"offsets,omitempty" maxItems:"10000" doc:"Take these offsets, which the partitions must have."`
+	Offsets []NewOffset `json:"offsets,omitempty" doc:"Take these offsets, which the partitions must have."`
 
-	Topics     []string `json:"topics,omitempty" minItems:"1" maxItems:"10000" doc:"By default, the topics of offsets, of to_group, or else of the group's own offsets."`
+	Topics     []string `json:"topics,omitempty" minItems:"1" doc:"By default, the topics of offsets, of to_group, or else of the group's own offsets."`
 	Topic      string   `json:"topic,omitempty" pattern:"^[a-zA-Z0-9._-]{1,249}$" patternDescription:"up to 249 letters, digits, dots, _ and -" doc:"Short for one element of topics."`
-	Partitions []int32  `json:"partitions,omitempty" minItems:"1" maxItems:"10000" doc:"Only these partitions of each topic."`
+	Partitions []int32  `json:"partitions,omitempty" minItems:"1" doc:"Only these partitions of each topic."`
 
 	Create bool `json:"create,omitempty" doc:"Create the group if it does not exist."`
 	Share  bool `json:"share,omitempty" doc:"The group must be a share group, or is created as one."`

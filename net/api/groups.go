@@ -23,7 +23,7 @@ var ListGroups = Op[GroupQuery, GroupList]{
 type GroupQuery struct {
 	Listing
 	Sort  string `json:"sort,omitempty" enum:"name,members,lag" default:"name"`
-	After string `json:"after,omitempty" maxLength:"1024" doc:"Only names after this one. Unlike skip, it misses no group if others are deleted."`
+	After string `json:"after,omitempty" minLength:"1" maxLength:"1024" doc:"Only names after this one. Unlike skip, it misses no group if others are deleted."`
 	Topic string `json:"topic,omitempty" pattern:"^[a-zA-Z0-9._-]{1,249}$" patternDescription:"up to 249 letters, digits, dots, _ and -" doc:"Only groups with offsets in this topic, and their lag in it."`
 }
 

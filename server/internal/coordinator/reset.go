@@ -89,7 +89,7 @@ func (c *Coordinator) planReset(caller *broker.Caller, r *api.Reset, base progre
 	if err != nil {
 		return nil, err
 	}
-	slices.Sort(r.Partitions)
+	partitions := slices.Compact(slices.Sorted(slices.Values(r.Partitions)))
 	for _, name := range topics {
 		t, err := caller.Topic(name)
 		if errors.Is(err, fault.UnknownTopic) {
@@ -98,7 +98,7 @@ func (c *Coordinator) planReset(caller *broker.Caller, r *api.Reset, base progre
 		if err = cmp.Or(caller.CheckTopic(api.RightRead, name), err); err != nil {
 			return nil, err
 		}
-		selected, err := target.offsetsIn(t, r.Partitions)
+		selected, err := target.offsetsIn(t, partitions)
 		if err != nil {
 			return nil, err
 		}
