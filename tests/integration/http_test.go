@@ -70,6 +70,8 @@ const schemathesisConfig = `
 parameters = { "query.wait" = "10ms" }
 [checks.positive_data_acceptance]
 expected-statuses = ["2xx", "401", "404", "409", "422", "503", "504"]
+[checks.negative_data_rejection]
+expected-statuses = ["400", "401", "403", "404", "405", "409", "413", "415", "422", "5xx"] # 413: a list with too many elements
 [checks.not_a_server_error]
 expected-statuses = ["2xx", "3xx", "4xx", "503", "504"] # an election on a busy machine
 [[operations]]

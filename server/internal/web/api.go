@@ -68,7 +68,7 @@ func describeAPI() *huma.OpenAPI {
 	}
 }
 
-// completeDescription replaces huma's errors by problems.
+// completeDescription replaces huma's errors by problems. It adds a pattern to base64, because validators ignore contentEncoding.
 func completeDescription(d *huma.OpenAPI) {
 	failure := &huma.Response{Description: "A problem (RFC 9457)", Content: map[string]*huma.MediaType{"application/problem+json": {Schema: schemaOf[problem](d)}}}
 	for _, p := range d.Paths {
@@ -80,6 +80,13 @@ func completeDescription(d *huma.OpenAPI) {
 	}
 	delete(d.Components.Schemas.Map(), "ErrorModel")
 	delete(d.Components.Schemas.Map(), "ErrorDetail")
+	for _, schema := range d.Components.Schemas.Map() {
+		for _, member := range schema.Properties {
+			if member.ContentEncoding == "base64" {
+				member.Pattern = base64Pattern
+			}
+		}
+	}
 }
 
 // schemaOf returns a reference to the schema of a type.

@@ -207,6 +207,9 @@ func (r route) describe(registry huma.Registry) *huma.Operation {
 	}
 	addParameter := func(in, name, doc string, required bool, schema *huma.Schema) {
 		schema.Nullable = false
+		if name != "search" { // see checkQuery
+			forbidEmpty(schema)
+		}
 		op.Parameters = append(op.Parameters, &huma.Param{In: in, Name: name, Description: doc, Required: required, Schema: schema, Explode: new(false)})
 	}
 	whole := huma.SchemaFromType(registry, r.Argument)
@@ -236,4 +239,15 @@ func (r route) describe(registry huma.Registry) *huma.Operation {
 		op.RequestBody = &huma.RequestBody{Required: len(body.Required) > 0, Content: map[string]*huma.MediaType{jsonType: {Schema: body}}}
 	}
 	return op
+}
+
+// forbidEmpty makes the schema of a parameter say that it cannot be empty.
+func forbidEmpty(schema *huma.Schema) {
+	switch schema.Type {
+	case huma.TypeString:
+		schema.MinLength = cmp.Or(schema.MinLength, new(1))
+	case huma.TypeArray:
+		schema.MinItems = cmp.Or(schema.MinItems, new(1))
+		forbidEmpty(schema.Items)
+	}
 }
