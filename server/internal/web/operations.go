@@ -218,9 +218,6 @@ func (r route) describe(registry huma.Registry) *huma.Operation {
 		schema, required := whole.Properties[name], slices.Contains(whole.Required, name)
 		switch {
 		case r.inPath(name):
-			if schema.Type == huma.TypeString {
-				schema.MinLength = new(1) // Kafka allows a group with the empty name, but a URL cannot have it
-			}
 			addParameter("path", name, schema.Description, true, schema)
 			if alias := r.alias(name); alias != "" {
 				addParameter("query", alias, "The "+name+", if the path has - in its place. Browsers remove the names . and .. from a path.", false, schema)
