@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/big"
+	"reflect"
 	"regexp"
 	"strconv"
 	"time"
@@ -27,25 +28,25 @@ func DecodeWithIntegers(text []byte, object any) error {
 	return describe(text, json.Unmarshal(text, object, json.RejectUnknownMembers(true), anyNotation))
 }
 
-var anyNotation = json.WithUnmarshalers(json.JoinUnmarshalers(
-	integer[int](), integer[int32](), integer[int64](), integer[uint8](), integer[uint16](), integer[uint32](), integer[uint64](),
-))
-
-func integer[T any]() *json.Unmarshalers {
-	return json.UnmarshalFunc(func(text []byte, to *T) error {
-		if json.Unmarshal(text, to) == nil {
-			return nil
-		}
-		var n Integer
-		if err := n.UnmarshalJSON(text); err != nil {
-			return err
-		}
-		if json.Unmarshal(strconv.AppendInt(nil, int64(n), 10), to) != nil {
-			return fmt.Errorf("%d is out of range", n)
-		}
-		return nil
-	})
-}
+var anyNotation = json.WithUnmarshalers(json.UnmarshalFromFunc(func(d *jsontext.Decoder, to any) error {
+	target := reflect.ValueOf(to).Elem()
+	isInteger := target.CanInt() || target.CanUint()
+	if !isInteger || d.PeekKind() != '0' {
+		return json.SkipFunc
+	}
+	text, err := d.ReadValue()
+	if err != nil || json.Unmarshal(text, to) == nil {
+		return err
+	}
+	var n Integer
+	if err := n.UnmarshalJSON(text); err != nil {
+		return err
+	}
+	if json.Unmarshal(strconv.AppendInt(nil, int64(n), 10), to) != nil {
+		return fmt.Errorf("%d is out of range", n)
+	}
+	return nil
+}))
 
 // describe rewords the error of decoding a text. For nil, it returns nil.
 func describe(text []byte, err error) error {

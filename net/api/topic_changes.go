@@ -51,11 +51,11 @@ type TopicChanges struct {
 type TopicChange struct {
 	Op         TopicOp         `json:"op" enum:"create,delete,grow,alter"`
 	Name       string          `json:"name" maxLength:"1000"`
-	Partitions uint32          `json:"partitions,omitempty" nullable:"true" doc:"For create and grow: the number that the topic will have."`
+	Partitions uint32          `json:"partitions,omitempty" format:"int64" maximum:"4294967295" nullable:"true" doc:"For create and grow: the number that the topic will have."`
 	Settings   []SettingChange `json:"settings,omitempty" maxItems:"64" doc:"For create and alter. Other settings keep their values."`
 	Import     bool            `json:"import,omitempty" nullable:"true" doc:"Makes create begin an import, alter finish it, and delete abort it. It needs an administrator."`
 	Source     string          `json:"source,omitempty" nullable:"true" maxLength:"100" doc:"Names the original of a new import, in printable ASCII without spaces."`
-	First      uint32          `json:"first,omitempty" nullable:"true" doc:"To finish an import: the number of the first partition, so that a topic that was created again is not finished by mistake."`
+	First      uint32          `json:"first,omitempty" format:"int64" maximum:"4294967295" nullable:"true" doc:"To finish an import: the number of the first partition, so that a topic that was created again is not finished by mistake."`
 }
 
 // SettingChange is a change of one setting of a topic.
@@ -92,7 +92,7 @@ type Trim struct {
 	TopicName
 	Partition int32   `json:"partition" minimum:"0"`
 	Before    uint64  `json:"before" doc:"At most the end offset."`
-	Number    *uint32 `json:"number,omitempty" doc:"The number that the partition must have, so that a topic that was created again is not trimmed by mistake."`
+	Number    *uint32 `json:"number,omitempty" format:"int64" maximum:"4294967295" doc:"The number that the partition must have, so that a topic that was created again is not trimmed by mistake."`
 }
 
 // Trimmed is the result of [TrimPartition].

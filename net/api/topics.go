@@ -116,7 +116,7 @@ type Setting struct {
 
 // TopicPartition is a partition of a [Topic]. Its JSON omits zeros, because a topic can have 10,000 partitions.
 type TopicPartition struct {
-	Number      uint32 `json:"number" doc:"Identifies the partition in Zue's protocol, and is never used again."`
+	Number      uint32 `json:"number" format:"int64" doc:"Identifies the partition in Zue's protocol, and is never used again."`
 	First       uint64 `json:"start,omitempty"`
 	End         uint64 `json:"stable_end,omitempty"`
 	Withheld    uint64 `json:"withheld,omitempty" doc:"The number of offsets from stable_end on, which an open transaction holds back."`

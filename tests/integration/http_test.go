@@ -65,18 +65,22 @@ func runPage(t *testing.T, path string) {
 }
 
 // schemathesisConfig has all checks. It allows the status 422 for requests that match the description, because a schema cannot say what
-// the settings of a topic accept, and 401, because only a key can add the first user. It leaves the nodes of its cluster alone.
+// the settings of a topic accept, and 401, because only a key can add the first user. A long list gets 413 whether it is valid or not.
+// The nodes of the cluster are left alone.
 const schemathesisConfig = `
 parameters = { "query.wait" = "10ms" }
 [checks.positive_data_acceptance]
-expected-statuses = ["2xx", "401", "404", "409", "422", "503", "504"]
+expected-statuses = ["2xx", "401", "404", "409", "413", "422", "503", "504"]
 [checks.negative_data_rejection]
-expected-statuses = ["400", "401", "403", "404", "405", "409", "413", "415", "422", "5xx"] # 413: a list with too many elements
+expected-statuses = ["400", "401", "403", "404", "405", "409", "413", "415", "422", "5xx"]
 [checks.not_a_server_error]
 expected-statuses = ["2xx", "3xx", "4xx", "503", "504"] # an election on a busy machine
 [[operations]]
 include-path-regex = "^/v1/cluster/(add|remove|transfer)$"
 enabled = false
+[[operations]]
+include-operation-id = "topic.trim"
+checks.ensure_resource_availability.enabled = false # the topic exists, but not the partition
 `
 
 // TestOpenAPI lets schemathesis send valid and invalid requests to a follower, and compare the answers with /v1/openapi.json.

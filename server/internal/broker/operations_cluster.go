@@ -45,7 +45,7 @@ const pollTimeout = 3 * time.Second
 
 var errNotCaughtUp = errors.New("it has not caught up with the leader")
 
-// pollNodes returns the statuses of all nodes, if this node leads.
+// pollNodes returns the statuses of all nodes in the order of its own list, if this node leads.
 func (c *Caller) pollNodes() (health.Cluster, error) {
 	leave, err := c.Meter.EnterScan()
 	if err != nil {
@@ -113,6 +113,13 @@ func (c *Caller) checkMembership(objection func(*health.Cluster) string) error {
 	nodes, err := c.pollNodes()
 	if err != nil {
 		return err
+	}
+	for i, n := range nodes.Nodes {
+		r := nodes.Replica(n.ID)
+		isUp := r != nil && r.InSync && nodes.Leader.Cluster.Nodes[i].Connected
+		if isUp && n.Status == nil { // its status could show a reason against the change
+			return fault.New(fault.Overloaded, "node %d is running, but has not sent its status to the leader: retry", n.ID)
+		}
 	}
 	if reason := objection(&nodes); reason != "" {
 		return fault.New(fault.ChangeRefused, "%s", reason)
