@@ -106,15 +106,6 @@ func (c *codec) bool(v *bool, field string) {
 	}
 }
 
-// array encodes or parses len(v) bytes without a length field.
-func (c *codec) array(v []byte, field string) {
-	if c.parsing {
-		copy(v, c.take(len(v), field))
-	} else {
-		c.b = append(c.b, v...)
-	}
-}
-
 // bytes encodes or parses an i32 length, at most limit, and the bytes after it. If nullable is set, nil has the length -1.
 func (c *codec) bytes(v *[]byte, field string, limit int, nullable bool) {
 	switch {
