@@ -50,10 +50,11 @@ func catchFault(path string, err *error, old bool) {
 // DamageIn returns the damage that err reports, or nil if it reports none. Bytes that the disk cannot read count as
 // damage.
 func DamageIn(err error) *CorruptionError {
-	var damage *CorruptionError
-	var fault *FaultError
-	if !errors.As(err, &damage) && errors.As(err, &fault) {
-		damage = &CorruptionError{Path: fault.Path, Reason: err.Error()}
+	if damage, ok := errors.AsType[*CorruptionError](err); ok {
+		return damage
 	}
-	return damage
+	if fault, ok := errors.AsType[*FaultError](err); ok {
+		return &CorruptionError{Path: fault.Path, Reason: err.Error()}
+	}
+	return nil
 }

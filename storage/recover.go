@@ -699,9 +699,15 @@ func (r *recovering) beyond(s *segment, pos int64) (used int64, err error) {
 	return used, nil
 }
 
+// zeroBytes is never modified. Appends write zeros so often that a new buffer each time would keep the garbage collector busy.
+var zeroBytes [zeroChunk]byte
+
 // writeZeros overwrites n bytes from pos on, chunk by chunk. It calls stop before each chunk, and returns its error.
 func writeZeros(f vfs.File, pos, n int64, chunk int, stop func() error) error {
-	zeros := make([]byte, min(n, int64(chunk)))
+	zeros := zeroBytes[:]
+	if chunk != zeroChunk {
+		zeros = make([]byte, min(n, int64(chunk)))
+	}
 	for end := pos + n; pos < end; pos += int64(len(zeros)) {
 		if err := stop(); err != nil {
 			return err

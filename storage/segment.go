@@ -199,14 +199,7 @@ func (s *segment) addPoints(pos int64, h *layout.EntryHeader, body []byte, inter
 		Entry:  uint32(pos),
 		Before: s.maxTime.Load(),
 	}
-	b, err := batch.ParseHeader(body)
-	ok := err == nil && h.Kind == layout.KindData // readers will report a malformed batch
-	switch {
-	case ok:
-		s.maxTime.Store(max(entry.Before, b.MaxTimestamp))
-	case h.Kind == layout.KindBatches:
-		s.maxTime.Store(max(entry.Before, layout.MaxTime(h.Kind, body)))
-	}
+	s.maxTime.Store(max(entry.Before, layout.MaxTime(h.Kind, body)))
 	if h.Offset-s.before.Offset > math.MaxUint32-uint64(h.Span) {
 		return // a Log never writes such a segment; without points, readers walk from the last point
 	}
@@ -214,12 +207,12 @@ func (s *segment) addPoints(pos int64, h *layout.EntryHeader, body []byte, inter
 		s.ix.add(entry)
 		s.ix.next = pos + interval
 	}
-	if !ok || b.Codec() != batch.CodecNone || pos+layout.EntryHeaderSize+int64(len(body)) < s.ix.next {
+	if h.Kind != layout.KindData || pos+layout.EntryHeaderSize+int64(len(body)) < s.ix.next {
 		return
 	}
 	r, err := batch.NewReader(body, h.Offset)
 	if err != nil {
-		return // readers will report the malformed batch, and find it by the point at its start
+		return // the batch is compressed or malformed, and readers find it by the point at its start
 	}
 	for last := h.Offset; ; {
 		at := int64(r.Position())

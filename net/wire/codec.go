@@ -3,6 +3,7 @@ package wire
 import (
 	"encoding/binary"
 	"fmt"
+	"math"
 	"unicode/utf8"
 )
 
@@ -15,6 +16,17 @@ func Parse[M any](payload []byte) (m M, err error) {
 		c.fail(fmt.Sprintf("%d bytes too many", len(c.b)))
 	}
 	return m, c.err
+}
+
+// ParseAppendRequest is [Parse] for an [AppendRequest]. It is faster, which matters because a server gets one for each record.
+func ParseAppendRequest(payload []byte) (AppendRequest, error) {
+	c := codec{parsing: true, b: payload}
+	key := c.takeBytes("key", math.MaxInt32, true)
+	value := c.takeBytes("value", math.MaxInt32, false)
+	if c.err != nil || len(c.b) > 0 {
+		return Parse[AppendRequest](payload) // for its error
+	}
+	return AppendRequest{Key: key, Value: value}, nil
 }
 
 // appendFrame appends the frame of the message that m points to.

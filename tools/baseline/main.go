@@ -23,7 +23,7 @@ import (
 
 var (
 	rounds     = flag.Int("rounds", 11, "number of rounds, each with new servers")
-	duration   = flag.Duration("duration", 500*time.Millisecond, "duration of each workload on each server")
+	duration   = flag.Duration("duration", 2*time.Second, "duration of each workload on each server")
 	size       = flag.Int("size", 100, "bytes in each record")
 	only       = flag.String("workloads", "", "regular expression that selects the workloads")
 	syncPolicy = flag.String("sync", "always", "the servers' --sync")
@@ -144,10 +144,18 @@ func (s *server) stop() {
 	_ = os.RemoveAll(s.dir)
 }
 
-// cpuTime returns the processor time that the server has used.
-func (s *server) cpuTime() (time.Duration, error) {
+// cpuTimeWhenIdle waits until the server is idle, and returns the processor time that it has used. So background work, such as preparing
+// the next segment, counts for the workload that has caused it, and does not slow down the next server.
+func (s *server) cpuTimeWhenIdle() (time.Duration, error) {
+	const interval = 50 * time.Millisecond
 	clock := int32(^s.cmd.Process.Pid<<3 | 2) // as from clock_getcpuclockid(3)
-	var t unix.Timespec
-	err := unix.ClockGettime(clock, &t)
-	return time.Duration(t.Nano()), err
+	for previous := time.Duration(0); ; time.Sleep(interval) {
+		var t unix.Timespec
+		err := unix.ClockGettime(clock, &t)
+		used := time.Duration(t.Nano())
+		if err != nil || used-previous < interval/20 {
+			return used, err
+		}
+		previous = used
+	}
 }

@@ -32,7 +32,7 @@ var workloads = []workload{
 }
 
 func (w workload) measure(s *server) (result, error) {
-	before, err := s.cpuTime()
+	before, err := s.cpuTimeWhenIdle()
 	if err != nil {
 		return result{}, err
 	}
@@ -52,9 +52,9 @@ func (w workload) measure(s *server) (result, error) {
 	if !w.reads {
 		s.records += total.Load()
 	}
-	after, err := s.cpuTime()
-	records := float64(total.Load())
-	return result{rate: records / time.Since(began).Seconds(), cpu: float64((after - before).Microseconds()) / records}, err
+	records, elapsed := float64(total.Load()), time.Since(began)
+	after, err := s.cpuTimeWhenIdle()
+	return result{rate: records / elapsed.Seconds(), cpu: float64((after - before).Microseconds()) / records}, err
 }
 
 // runClient sends at least one request, and then further ones until the end. It returns the number of responses.

@@ -252,3 +252,16 @@ func TestRate(t *testing.T) {
 		require.True(t, r.Allows("a"))
 	})
 }
+
+func TestPausedTurnCountsOnlyWork(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := &Meter{limits: &Limits{Started: time.Now()}, turnEnd: turnTime}
+		for _, want := range []bool{true, false} {
+			time.Sleep(turnTime / 2)
+			left := m.PauseTurn()
+			time.Sleep(time.Second)
+			m.ResumeTurn(left)
+			require.Equal(t, want, m.hasTurn())
+		}
+	})
+}

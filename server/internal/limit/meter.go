@@ -223,3 +223,10 @@ func (m *Meter) Yield() {
 }
 
 func (m *Meter) hasTurn() bool { return time.Since(m.limits.Started) < m.turnEnd }
+
+// PauseTurn stops the clock of the connection's turn, before a wait in which it needs hardly any processor time. Otherwise a client that
+// awaits each response would need a new turn for each request. Pass the result to [Meter.ResumeTurn] after the wait.
+func (m *Meter) PauseTurn() (left time.Duration) { return m.turnEnd - time.Since(m.limits.Started) }
+
+// ResumeTurn continues the turn that [Meter.PauseTurn] has paused.
+func (m *Meter) ResumeTurn(left time.Duration) { m.turnEnd = time.Since(m.limits.Started) + left }

@@ -63,7 +63,7 @@ func (p *pendingAppend) AppendTo(out []byte) []byte {
 
 // takeRecord takes the record of an original append request, which is for partition 0.
 func (s *session) takeRecord(payload []byte) error {
-	m, err := wire.Parse[wire.AppendRequest](payload)
+	m, err := wire.ParseAppendRequest(payload)
 	if err != nil {
 		return err
 	}

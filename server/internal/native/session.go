@@ -86,6 +86,10 @@ func (s *session) limitFrames() {
 
 // fill ends the work on the requests that have arrived, and reads more. It fails if the client pauses for too long within a frame.
 func (s *session) fill() error {
+	if s.dec.Buffered() == 0 && !s.dec.Full() { // all requests are read, so the session now waits for the disk or the client
+		left := s.Meter.PauseTurn()
+		defer s.Meter.ResumeTurn(left)
+	}
 	s.submitRecords(!s.dec.Full() || !s.HasInput())
 	if err := s.releaseInput(); err != nil {
 		return err
@@ -138,12 +142,15 @@ func (s *session) awaitAnswers() error {
 // handle answers one request. The answer is in s.Out, or follows when its append completes. An error ends the session.
 func (s *session) handle(f wire.Frame) error {
 	r := &requests[f.Type]
+	if s.records.Len() > 0 && isRecord(f.Type) && !s.Guest() { // the checks below would cost more than a further record of a run
+		return s.conclude(r.answer(s, f.Payload))
+	}
 	if r.when != atOnce {
 		if err := s.awaitAnswers(); err != nil { // so that the answers are in order, and reads see earlier appends
 			return err
 		}
 	}
-	if s.records.Len() == 0 { // further records of a run cost less than a look at the clock or the rights
+	if s.records.Len() == 0 {
 		s.Meter.TakeTurn()
 		s.caller = s.access(&s.Identity, s.Meter)
 	}
@@ -151,7 +158,15 @@ func (s *session) handle(f wire.Frame) error {
 		return &finalRefusal{err}
 	}
 	defer s.Meter.FreeRequest()
-	err := s.answer(r, f)
+	return s.conclude(s.answer(r, f))
+}
+
+func isRecord(t wire.Type) bool {
+	return t == wire.TypeAppendRequest || t == wire.TypePartitionAppendRequest
+}
+
+// conclude ends a request, which has failed unless err is nil. It returns an error only if the session must end.
+func (s *session) conclude(err error) error {
 	if err == nil {
 		return s.FlushIfFull()
 	}
