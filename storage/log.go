@@ -80,7 +80,7 @@ type view struct {
 	failure  atomic.Pointer[error] // see Err
 	unzip    unzipped              // the last compressed body that was read
 
-	recordIndexes recordIndexCache
+	verified batchCache // for ReadPartitionRecord
 }
 
 // queue holds the groups of entries that are not written yet.

@@ -137,7 +137,7 @@ func (l *Log) report(err error) {
 	if damage, ok := errors.AsType[*CorruptionError](err); ok {
 		l.stats.corruptions.Add(1)
 		l.suspect(damage.Path)
-		l.recordIndexes.clear()
+		l.verified.clear()
 		if hook := l.opts.Events.Corrupted; hook != nil {
 			hook(damage)
 		}

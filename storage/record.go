@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime/debug"
+	"slices"
 	"sort"
 	"sync"
 	"time"
@@ -22,12 +23,11 @@ import (
 // Errors: ErrNoRecord if the log does not have the record; the error of reserve; and those of [Log.ReadPartition].
 func (l *Log) ReadPartitionRecord(partition uint32, offset uint64, reserve func(bytes int) error) (rec Record, b PartitionBatch, _ Lease, err error) {
 	s, err := l.consistent(func() (*segment, error) {
-		search := partitionSearch{log: l, segments: *l.segments.Load(), partition: partition, offset: offset, limit: 1}
-		if err := search.run(); err != nil || search.best == nil {
-			return search.best, cmp.Or(err, ErrNoRecord)
+		s, found, err := l.findBatch(partition, offset)
+		if err == nil {
+			b, err = s.readRecord(&found, offset, unzipper{&l.unzip, reserve}, &rec)
 		}
-		b, err = search.best.readRecord(search.rows, offset, unzipper{&l.unzip, reserve}, &rec)
-		return search.best, err
+		return s, err
 	})
 	if err != nil {
 		Lease{s}.Release()
@@ -37,51 +37,80 @@ func (l *Log) ReadPartitionRecord(partition uint32, offset uint64, reserve func(
 	return rec, b, Lease{s}, nil
 }
 
-// readRecord decodes the record at offset from the batch in the first row, which must not start after it, and returns that batch.
-func (s *segment) readRecord(rows partitionRows, offset uint64, z unzipper, rec *Record) (b PartitionBatch, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	row := rows.row(0)
-	id := batchID{container: s.first(), seed: s.stored, position: uint64(row.Position), checksum: row.Checksum}
-	body, index, err := s.indexedBatch(id, &row)
-	if err != nil {
-		return b, s.corruptBatch(&row, err)
-	}
-	records, err := z.reader(id, row.Offset, body)
-	if err == nil {
-		err = findRecord(&records, index.positionBefore(offset-row.Offset), offset, rec)
-	}
-	if err != nil && !errors.Is(err, errReserve) && !errors.Is(err, ErrNoRecord) {
-		return b, s.corruptBatch(&row, err)
-	}
-	return PartitionBatch{Offset: row.Offset, Checksum: row.Checksum, Body: body}, err
+// verifiedBatch is a batch whose checksum was right a short time ago.
+type verifiedBatch struct {
+	row     layout.PartitionRow
+	end     uint64      // the offset after it
+	index   recordIndex // may be empty
+	segment uint64      // the first index of its segment
+	seed    uint32      // of its segment, which changes when the segment is cleaned
+	epoch   uint64      // of the log, which changes when the log is truncated
 }
 
-// indexedBatch returns a verified batch and its index, which may be empty.
-func (s *segment) indexedBatch(id batchID, row *layout.PartitionRow) ([]byte, recordIndex, error) {
-	cache, end := &s.log.recordIndexes, s.end.Load()
-	from, to := int64(row.Position), int64(row.Position)+int64(row.Length)
-	now := s.log.opts.Executor.Now()
-	if index, found := cache.get(id, now); found && to <= end {
-		return s.b[from:to:to], index, nil
+// findBatch returns the last batch of a partition that starts at or before offset. The caller must release the segment, also after an error.
+func (l *Log) findBatch(partition uint32, offset uint64) (*segment, verifiedBatch, error) {
+	epoch, now := l.epoch.Load(), l.opts.Executor.Now()
+	segments := *l.segments.Load()
+	if b, found := l.verified.get(partition, offset, now); found && b.epoch == epoch && !l.done.Load() {
+		if s := segmentWith(segments, b.segment); s != nil && s.first() == b.segment && s.stored == b.seed && s.acquire() == nil {
+			return s, b, nil
+		}
 	}
+	search := partitionSearch{log: l, segments: segments, partition: partition, offset: offset, limit: 1}
+	if err := search.run(); err != nil || search.best == nil {
+		return search.best, verifiedBatch{}, cmp.Or(err, ErrNoRecord)
+	}
+	b, err := search.best.verifyBatch(search.rows)
+	if err == nil && b.row.Length >= checkedBlock {
+		b.epoch = epoch
+		l.verified.put(b, offset, now)
+	}
+	return search.best, b, err
+}
+
+// verifyBatch verifies the batch in the first row, and indexes it if it is long.
+func (s *segment) verifyBatch(rows partitionRows) (b verifiedBatch, err error) {
+	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+	b = verifiedBatch{row: rows.row(0), segment: s.first(), seed: s.stored}
+	end := s.end.Load()
 	pages := s.log.disk.loader(s.m, &s.resident, end)
-	pages.load(from, to-from)
-	body, err := s.batchAt(row, end)
-	if err != nil || len(body) < checkedBlock {
-		return body, nil, err
+	pages.load(int64(b.row.Position), int64(b.row.Length))
+	body, err := s.batchAt(&b.row, end)
+	if err != nil {
+		return b, s.corruptBatch(&b.row, err)
 	}
-	index := newRecordIndex(body)
-	cache.put(id, index, now)
-	return body, index, nil
+	if len(body) >= checkedBlock {
+		h, _ := batch.ParseHeader(body) // readRecord reports a malformed batch
+		b.end, b.index = b.row.Offset+uint64(h.LastOffsetDelta)+1, newRecordIndex(body)
+	}
+	return b, nil
+}
+
+// readRecord decodes the record at offset from a batch of s, and returns that batch.
+func (s *segment) readRecord(b *verifiedBatch, offset uint64, z unzipper, rec *Record) (_ PartitionBatch, err error) {
+	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+	row := &b.row
+	body := s.b[row.Position:][:row.Length:row.Length]
+	id := batchID{container: b.segment, seed: b.seed, position: uint64(row.Position), checksum: row.Checksum}
+	records, err := z.reader(id, row.Offset, body)
+	if err == nil {
+		err = findRecord(&records, b.index.positionBefore(offset-row.Offset), offset, rec)
+	}
+	if err != nil && !errors.Is(err, errReserve) && !errors.Is(err, ErrNoRecord) {
+		err = s.corruptBatch(row, err)
+	}
+	return PartitionBatch{Offset: row.Offset, Checksum: row.Checksum, Body: body}, err
 }
 
 const (
 	// recordInterval is the least distance between two points of a recordIndex, in bytes of the batch.
 	recordInterval = 1024
-	// maxIndexedBytes bounds the memory of a recordIndexCache. It is enough for more than 1 GiB of batches.
+	// maxIndexedBytes bounds the memory of a batchCache. It is enough for more than 1 GiB of batches.
 	maxIndexedBytes = 16 << 20
-	// The approximate memory of a recordIndex in the cache, and of each of its points, in bytes.
-	recordIndexBytes, recordPointBytes = 128, 8
+	// The approximate memory of a batch in the cache, and of each point of its index, in bytes.
+	cachedBatchBytes, recordPointBytes = 192, 8
+	// cacheRange is the number of offsets whose batches share a list in the cache.
+	cacheRange = 4096
 )
 
 // recordIndex is a sparse index of the records in one batch, in ascending order.
@@ -118,38 +147,50 @@ func (x recordIndex) positionBefore(delta uint64) int {
 	return int(x[n-1].position)
 }
 
-// recordIndexCache has the indexes of long batches that were verified recently, so that reading one record does not cost as much as
+// batchCache has the long batches that were verified recently, so that reading one record does not cost as much as finding and
 // reading its whole batch. It starts again after loadedFor, because the kernel may have read a batch from a failing disk since then.
 // It is safe for concurrent use.
-type recordIndexCache struct {
+type batchCache struct {
 	mu      sync.RWMutex
-	indexes map[batchID]recordIndex
-	bytes   int       // approximate memory of indexes
-	since   time.Time // when indexes was empty
+	batches map[cacheKey][]verifiedBatch // each list is sorted by offset
+	bytes   int                          // approximate memory of batches
+	since   time.Time                    // when batches was empty
 }
 
-func (c *recordIndexCache) expired(now time.Time) bool { return now.Sub(c.since).Abs() > loadedFor }
+type cacheKey struct{ partition, offsetRange uint64 }
 
-func (c *recordIndexCache) get(id batchID, now time.Time) (index recordIndex, found bool) {
+func (c *batchCache) expired(now time.Time) bool { return now.Sub(c.since).Abs() > loadedFor }
+
+// get returns the batch that holds an offset of a partition.
+func (c *batchCache) get(partition uint32, offset uint64, now time.Time) (b verifiedBatch, found bool) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
-	index, found = c.indexes[id]
-	return index, found && !c.expired(now)
+	list := c.batches[cacheKey{uint64(partition), offset / cacheRange}]
+	i := sort.Search(len(list), func(i int) bool { return list[i].end > offset })
+	if i == len(list) || list[i].row.Offset > offset || c.expired(now) {
+		return b, false
+	}
+	return list[i], true
 }
 
-func (c *recordIndexCache) put(id batchID, index recordIndex, now time.Time) {
+// put adds the batch that was found for an offset.
+func (c *batchCache) put(b verifiedBatch, offset uint64, now time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.indexes == nil || c.expired(now) || c.bytes >= maxIndexedBytes {
-		c.indexes, c.bytes, c.since = map[batchID]recordIndex{}, 0, now
+	if c.batches == nil || c.expired(now) || c.bytes >= maxIndexedBytes {
+		c.batches, c.bytes, c.since = map[cacheKey][]verifiedBatch{}, 0, now
 	}
-	c.indexes[id] = index
-	c.bytes += recordIndexBytes + cap(index)*recordPointBytes
+	key := cacheKey{uint64(b.row.Partition), offset / cacheRange}
+	list := c.batches[key]
+	from := sort.Search(len(list), func(i int) bool { return list[i].end > b.row.Offset })
+	to := sort.Search(len(list), func(i int) bool { return list[i].row.Offset >= b.end })
+	c.batches[key] = slices.Replace(list, from, to, b) // overlapping batches are outdated
+	c.bytes += cachedBatchBytes + cap(b.index)*recordPointBytes
 }
 
 // clear makes readers verify all batches again.
-func (c *recordIndexCache) clear() {
+func (c *batchCache) clear() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.indexes = nil
+	c.batches = nil
 }

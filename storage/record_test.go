@@ -71,6 +71,14 @@ func TestReadPartitionRecord(t *testing.T) {
 		return body, nil
 	}))
 	check(removed)
+
+	appendNumbered(t, l, 100, batch.CodecNone)
+	appendNumbered(t, l, 100, batch.CodecNone)
+	check(removed)
+	require.NoError(t, l.TruncateSuffix(5))
+	check(removed)
+	appendNumbered(t, l, 60, batch.CodecNone)
+	check(removed)
 }
 
 // A long batch is verified again when its index has expired, or when another reader has found damage.
