@@ -109,7 +109,7 @@ func (d *Decoder) Read() (Frame, error) {
 func (d *Decoder) Buffered() int { return d.end - d.start }
 
 // Fill reads once from the stream, which blocks until at least one byte arrives. If a whole frame has already arrived,
-// Fill does nothing. It invalidates all payloads that [Decoder.Next] has returned.
+// Fill does nothing, except when [Decoder.AtBurst] is true. It invalidates all payloads that [Decoder.Next] has returned.
 //
 // The error is io.EOF if the stream ended between two frames, io.ErrUnexpectedEOF if it ended within a frame, the
 // [*FrameError] of Next, or the error of the reader. After an error of the reader, such as a timeout, no bytes are
@@ -122,7 +122,7 @@ func (d *Decoder) Fill() error {
 	if d.err != nil {
 		return d.err
 	}
-	if size > 0 && size <= d.end-d.start {
+	if size > 0 && size <= d.end-d.start && !d.AtBurst() {
 		return nil
 	}
 	if err := d.pending; err != nil {
@@ -178,6 +178,9 @@ func (d *Decoder) Memory() (now, next int) {
 	}
 	return beyond(len(d.buf)), beyond(d.nextBuffer(d.FrameSize()))
 }
+
+// AtBurst reports whether the small buffer of an idle decoder is full of unread bytes, so that a long series of frames may have begun.
+func (d *Decoder) AtBurst() bool { return len(d.buf) == startBuffer && d.Buffered() == startBuffer }
 
 // Full reports whether the last read filled the buffer, so that more bytes may have arrived.
 func (d *Decoder) Full() bool { return d.full }

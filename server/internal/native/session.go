@@ -114,7 +114,23 @@ func (s *session) fill() error {
 		}
 	}
 	defer s.settleInput()
-	return s.dec.Fill()
+	if err := s.dec.Fill(); err != nil {
+		return err
+	}
+	s.continueBurst()
+	return nil
+}
+
+// continueBurst reads on into a larger buffer, if that needs no wait. Otherwise the first few records of each burst would be appended and
+// answered separately, which costs a pipelining client a quarter more processor time.
+func (s *session) continueBurst() {
+	if !s.dec.AtBurst() || s.Guest() || s.Encrypted() || !s.HasInput() { // with TLS, the input may be only a part of a record
+		return
+	}
+	if _, next := s.dec.Memory(); s.Meter.Account.TryTakeSpare(int64(next)) {
+		s.inputBytes += next
+		_ = s.dec.Fill() // the session meets the error again when it has answered the requests that it has
+	}
 }
 
 // releaseInput sends the answers, and frees the frames that the session has handled. It invalidates their payloads.
