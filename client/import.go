@@ -24,16 +24,20 @@ func (c *Client) BeginImport(ctx context.Context, name, source string, partition
 // topics has the number of each topic's first partition, by name: a topic that was created again has another one, and is refused with
 // [ErrUnknownTopic]. [Client.CreateTopics] lists the errors.
 func (c *Client) FinishImports(ctx context.Context, topics map[string]uint32) error {
-	var changes []api.TopicChange
-	for _, name := range slices.Sorted(maps.Keys(topics)) {
-		changes = append(changes, api.TopicChange{Op: api.AlterTopic, Name: name, Import: true, First: topics[name]})
-	}
-	return c.sendChanges(ctx, OpAlterTopics, changes)
+	return c.sendChanges(ctx, OpAlterTopics, importChanges(api.AlterTopic, topics))
 }
 
-// AbortImports is like [Client.DeleteTopics], but refuses topics that are not being imported.
-func (c *Client) AbortImports(ctx context.Context, names ...string) error {
-	return c.changeTopics(ctx, OpDeleteTopics, api.TopicChange{Op: api.DeleteTopic, Import: true}, names)
+// AbortImports is like [Client.DeleteTopics], but refuses topics that are not being imported. topics is as for [Client.FinishImports], except
+// that the number 0 stands for whichever topic has the name.
+func (c *Client) AbortImports(ctx context.Context, topics map[string]uint32) error {
+	return c.sendChanges(ctx, OpDeleteTopics, importChanges(api.DeleteTopic, topics))
+}
+
+func importChanges(op api.TopicOp, topics map[string]uint32) (changes []api.TopicChange) {
+	for _, name := range slices.Sorted(maps.Keys(topics)) {
+		changes = append(changes, api.TopicChange{Op: op, Name: name, Import: true, First: topics[name]})
+	}
+	return changes
 }
 
 // ImportSource returns the source from which the topic is or was imported, or "". importing reports that the import is not finished.

@@ -69,7 +69,7 @@ func TestOnlyAdministratorsImport(t *testing.T) {
 	requireCode(t, wire.CodeForbidden, owner.BeginImport(ctx, "mirror", "source", 1, nil))
 	requireCode(t, wire.CodeForbidden, owner.Import(ctx, b))
 	requireCode(t, wire.CodeForbidden, finishImport(t, owner, p))
-	requireCode(t, wire.CodeForbidden, owner.AbortImports(ctx, "migrated"))
+	requireCode(t, wire.CodeForbidden, owner.AbortImports(ctx, map[string]uint32{"migrated": 0}))
 	requireEnd(t, p, 0)
 
 	require.NoError(t, c.root.Import(ctx, b))
@@ -77,7 +77,7 @@ func TestOnlyAdministratorsImport(t *testing.T) {
 	for _, topic := range []string{"default", "mine", wire.UsersTopic} {
 		require.Error(t, c.root.Import(ctx, sparse.Batch(c.partitions[topic], 1, 5)), topic)
 		require.Error(t, c.root.FinishImports(ctx, map[string]uint32{topic: c.partitions[topic]}), topic)
-		require.Error(t, c.root.AbortImports(ctx, topic), topic)
+		require.Error(t, c.root.AbortImports(ctx, map[string]uint32{topic: 0}), topic)
 	}
 	require.Error(t, c.root.BeginImport(ctx, wire.OffsetsTopic, "source", 1, nil))
 	requireCode(t, wire.CodeTopicExists, c.root.BeginImport(ctx, "mine", "source", 1, nil))
@@ -87,11 +87,11 @@ func TestOnlyAdministratorsImport(t *testing.T) {
 		require.NoError(t, finishImport(t, c.root, p))
 	}
 	requireCode(t, wire.CodeInvalidTopic, c.root.Import(ctx, sparse.Batch(p.Number(), 6, 7)))
-	requireCode(t, wire.CodeInvalidTopic, c.root.AbortImports(ctx, "migrated"))
+	requireCode(t, wire.CodeInvalidTopic, c.root.AbortImports(ctx, map[string]uint32{"migrated": 0}))
 	requireEnd(t, p, 6)
 
 	beginImport(t, c.root, "aborted", nil)
-	require.NoError(t, c.root.AbortImports(ctx, "aborted"))
+	require.NoError(t, c.root.AbortImports(ctx, map[string]uint32{"aborted": 0}))
 	_, err := c.root.Topic(ctx, "aborted")
 	require.ErrorIs(t, err, client.ErrUnknownTopic)
 }
@@ -123,7 +123,7 @@ func TestFinishRefusesLaterCopy(t *testing.T) {
 	addr, _, _ := start(t, storage.Options{})
 	c := connect(t, addr, client.Options{})
 	compared := beginImport(t, c, "orders", nil)
-	require.NoError(t, c.AbortImports(t.Context(), "orders"))
+	require.NoError(t, c.AbortImports(t.Context(), map[string]uint32{"orders": 0}))
 	partial := beginImport(t, c, "orders", nil)
 	require.ErrorIs(t, finishImport(t, c, compared), client.ErrUnknownTopic)
 	require.NoError(t, c.Import(t.Context(), sparse.Batch(partial.Number(), 0, 5)))
@@ -265,7 +265,7 @@ func TestImportStateIsVisibleButNoSetting(t *testing.T) {
 	require.Contains(t, a.want(http.StatusUnprocessableEntity, "POST /v1/topics/orders/records", `{"records":[{"partition":1,"value":"v"}]}`), beingImported)
 	require.NoError(t, finishImport(t, c, p))
 	check(false, 1)
-	require.NoError(t, c.AbortImports(ctx, "wide"))
+	require.NoError(t, c.AbortImports(ctx, map[string]uint32{"wide": 0}))
 	check(false, 0)
 }
 

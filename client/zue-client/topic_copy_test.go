@@ -1,7 +1,9 @@
 package main
 
 import (
+	"errors"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 
@@ -14,6 +16,7 @@ import (
 	zueserver "github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/bucket"
+	"github.com/zue-log/zue/tests/harness/member"
 	"github.com/zue-log/zue/tests/harness/tiered"
 	"github.com/zue-log/zue/tests/wiretest"
 )
@@ -181,4 +184,35 @@ func TestCopySurvivesLostConnection(t *testing.T) {
 		require.Contains(t, (<-foreign).stderr, "being imported")
 		require.Equal(t, ok("a\nb\n"), run("", "consume copy"))
 	}
+}
+
+func TestCopyRefusesLowerSizeLimit(t *testing.T) {
+	t.Parallel()
+	source, _ := startServer(t, strings.Repeat("a", 2000), strings.Repeat("b", 2000))
+	target := member.Start(t, zueserver.MemberOptions{RetentionBytes: 1000}).Addr().String()
+	got := runCommand(t.Context(), nil, "topic", "copy", "default", "--as", "copy", "--from", "127.0.0.1:"+source, "--nodes", target)
+	require.Contains(t, got.stderr, "nothing was copied: default/0 is larger than retention.bytes")
+}
+
+// An operator deletes a stalled copy, and begins another one with the same name.
+func TestFailedCopySparesAnotherImport(t *testing.T) {
+	t.Parallel()
+	source, _ := startServer(t, "a")
+	m := wiretest.StartMember(t)
+	operator, err := client.Dial(t.Context(), []string{m.Addr().String()}, client.Options{})
+	require.NoError(t, err)
+	defer operator.Close()
+	replace := sync.OnceValue(func() error {
+		return errors.Join(operator.DeleteTopics(t.Context(), "copy"), operator.BeginImport(t.Context(), "copy", "another", 1, nil))
+	})
+	target := wiretest.Start(t, wiretest.Options{Member: m, Script: func(_ int, f wire.Frame) *wiretest.Action {
+		if f.Type == wire.TypeImportRequest {
+			_ = replace()
+		}
+		return nil
+	}})
+	require.Contains(t, runOn(t, target.Port())("", "topic copy default --as copy --from 127.0.0.1:"+source).stderr, "nothing was copied")
+	require.NoError(t, replace())
+	_, err = operator.Topic(t.Context(), "copy")
+	require.NoError(t, err)
 }

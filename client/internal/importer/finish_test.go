@@ -89,7 +89,7 @@ func TestFinishRefusesCopyThatItHasNotCompared(t *testing.T) {
 	m := beginMove(t)
 	other := m.importer()
 	topics, err := m.finish(afterComparison(func() {
-		assert.NoError(t, m.zue.AbortImports(t.Context(), "b"))
+		assert.NoError(t, m.zue.AbortImports(t.Context(), map[string]uint32{"b": 0}))
 		assert.NoError(t, other.Run(t.Context(), false))
 	}))
 	require.ErrorContains(t, err, "has changed the copy of topic b")
@@ -98,7 +98,7 @@ func TestFinishRefusesCopyThatItHasNotCompared(t *testing.T) {
 
 func TestRefusedFinishOpensNoTopic(t *testing.T) {
 	m := beginMove(t)
-	topics, err := m.finish(&interruption{key: kmsg.DescribeACLs, n: 1, do: func() { assert.NoError(t, m.zue.AbortImports(t.Context(), "b")) }})
+	topics, err := m.finish(&interruption{key: kmsg.DescribeACLs, n: 1, do: func() { assert.NoError(t, m.zue.AbortImports(t.Context(), map[string]uint32{"b": 0})) }})
 	require.ErrorContains(t, err, "has changed the copy of topic b")
 	require.True(t, topics["a"].Importing)
 }

@@ -110,7 +110,7 @@ func checkMembers(ch *api.TopicChange) error {
 		member = "settings"
 	case ch.Source != "" && (!ch.Import || ch.Op != api.CreateTopic):
 		member = "source"
-	case ch.First != 0 && (!ch.Import || ch.Op != api.AlterTopic):
+	case ch.First != 0 && (!ch.Import || ch.Op == api.CreateTopic):
 		member = "first"
 	default:
 		return nil

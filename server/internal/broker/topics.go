@@ -243,7 +243,7 @@ func (c *Caller) checkChange(ch *Change) (checked catalog.Change, err error) {
 	if ch.Replace {
 		checked.Op = catalog.Replace
 	}
-	if ch.Import && ch.Op == api.AlterTopic {
+	if ch.Import && (ch.Op == api.AlterTopic || ch.First != 0) {
 		checked.ID = c.broker.catalog.TopicID(catalog.Topic{Partitions: []uint32{ch.First}})
 	}
 	settings, unkept, err := c.parseSettings(ch.Settings)

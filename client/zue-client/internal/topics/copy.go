@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -113,9 +114,9 @@ type topicCopy struct {
 	copyOptions
 	source, target *client.Client
 
-	original *client.Topic
-	bounds   []client.Usage               // of the original's partitions when the copy began
-	commits  map[string][]api.GroupOffset // by group
+	original, copied *client.Topic
+	bounds           []client.Usage               // of the original's partitions when the copy began
+	commits          map[string][]api.GroupOffset // by group
 }
 
 // begin creates the copy as a topic that is being imported, so that no other client can append to it.
@@ -140,22 +141,37 @@ func (c *topicCopy) begin(ctx context.Context, name string) (err error) {
 		return err
 	}
 	// The source is unique, so that a retry cannot take the topic of another run for its own.
-	return c.target.BeginImport(ctx, c.as, "topic-copy/"+rand.Text(), len(c.bounds), own)
+	source := "topic-copy/" + rand.Text()
+	if err := c.target.BeginImport(ctx, c.as, source, len(c.bounds), own); err != nil {
+		return err
+	}
+	if c.copied, err = c.target.Topic(ctx, c.as); err != nil {
+		return c.incomplete(err)
+	}
+	found, _, err := c.copied.ImportSource(ctx)
+	if err != nil {
+		return c.incomplete(err)
+	}
+	if found != source {
+		return fmt.Errorf("nothing was copied: topic %s was deleted and created again in the meantime", c.as)
+	}
+	return nil
+}
+
+// identity names the copy so that it cannot be confused with a later topic of the same name.
+func (c *topicCopy) identity() map[string]uint32 {
+	return map[string]uint32{c.as: c.copied.Partitions()[0].Number()}
 }
 
 // complete copies the records and the offsets of groups, and finishes the import. It returns the number of records.
 func (c *topicCopy) complete(ctx context.Context) (records int64, err error) {
-	copied, err := c.target.Topic(c.Limit(ctx), c.as)
-	if err != nil {
-		return 0, err
-	}
 	if !c.allowExpired {
-		if err := c.checkRetention(ctx, copied); err != nil {
+		if err := c.checkRetention(ctx); err != nil {
 			return 0, err
 		}
 	}
 	im := importer.New(importer.Options{Zue: c.target, Timeout: c.Timeout})
-	from, to := c.original.Partitions(), copied.Partitions()
+	from, to := c.original.Partitions(), c.copied.Partitions()
 	for i, bounds := range c.bounds {
 		if err := im.CopyPartition(ctx, from[i], to[i], bounds); err != nil {
 			return 0, err
@@ -164,22 +180,50 @@ func (c *topicCopy) complete(ctx context.Context) (records int64, err error) {
 	if err := c.commitGroups(ctx); err != nil { // retention does not move the bounds before the finish
 		return 0, err
 	}
-	return im.Progress().Records, c.target.FinishImports(c.Limit(ctx), map[string]uint32{c.as: to[0].Number()})
+	return im.Progress().Records, c.target.FinishImports(c.Limit(ctx), c.identity())
 }
 
-// checkRetention returns an error if the copy would lose records at once. The original counts the age of a record from its append,
-// but an imported record also expires by its timestamp, which can be much older.
-func (c *topicCopy) checkRetention(ctx context.Context, copied *client.Topic) error {
-	settings, err := copied.Settings(c.Limit(ctx))
-	if err != nil {
-		return err
-	}
+// retention has the limits of a topic, in milliseconds and in bytes for each partition. A negative number means no limit.
+type retention struct{ age, bytes int64 }
+
+func retentionOf(ctx context.Context, t *client.Topic) (r retention, err error) {
+	settings, err := t.Settings(ctx)
 	values := client.Settings{}
 	for _, s := range settings {
 		values[s.Name] = s.Value
 	}
-	age, _ := strconv.ParseInt(values["retention.ms"], 10, 64) // the server has accepted it
-	if age < 0 || !strings.Contains(values["cleanup.policy"], "delete") {
+	if !strings.Contains(values["cleanup.policy"], "delete") {
+		return retention{-1, -1}, err
+	}
+	r.age, _ = strconv.ParseInt(values["retention.ms"], 10, 64) // the server has accepted both
+	r.bytes, _ = strconv.ParseInt(values["retention.bytes"], 10, 64)
+	return r, err
+}
+
+// checkRetention returns an error if the copy would lose records at once. Its cluster can have other defaults than that of the original.
+func (c *topicCopy) checkRetention(ctx context.Context) error {
+	original, err := retentionOf(c.Limit(ctx), c.original)
+	if err != nil {
+		return err
+	}
+	copied, err := retentionOf(c.Limit(ctx), c.copied)
+	if err != nil {
+		return err
+	}
+	lowerLimit := copied.bytes >= 0 && (original.bytes < 0 || copied.bytes < original.bytes)
+	for i, u := range c.bounds {
+		if lowerLimit && u.Bytes > uint64(copied.bytes) {
+			return fmt.Errorf("%s is larger than retention.bytes of the copy, %d, so the copy would remove records: "+
+				"set retention.bytes of the original, or add --allow-expired", c.original.Partitions()[i], copied.bytes)
+		}
+	}
+	return c.checkAge(ctx, copied.age)
+}
+
+// checkAge returns an error if records are older than the copy's retention. The original counts the age of a record from its append,
+// but an imported record also expires by its timestamp, which can be much older.
+func (c *topicCopy) checkAge(ctx context.Context, age int64) error {
+	if age < 0 {
 		return nil
 	}
 	oldest := time.UnixMilli(max(time.Now().UnixMilli()-age, 0))
@@ -202,8 +246,13 @@ func (c *topicCopy) checkRetention(ctx context.Context, copied *client.Topic) er
 
 // abort removes the incomplete copy after a failure, and returns the error to report.
 func (c *topicCopy) abort(ctx context.Context, cause error) error {
-	if c.target.AbortImports(c.Limit(ctx), c.as) != nil {
-		return fmt.Errorf("the copy is incomplete: delete the new topic %s, and run the command again: %w", c.as, cause)
+	err := c.target.AbortImports(c.Limit(context.WithoutCancel(ctx)), c.identity()) // also after Ctrl-C
+	if err != nil && !errors.Is(err, client.ErrUnknownTopic) {
+		return c.incomplete(cause)
 	}
 	return fmt.Errorf("nothing was copied: %w", cause)
+}
+
+func (c *topicCopy) incomplete(cause error) error {
+	return fmt.Errorf("the copy is incomplete: delete the new topic %s, and run the command again: %w", c.as, cause)
 }

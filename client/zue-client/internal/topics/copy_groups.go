@@ -20,7 +20,11 @@ func (c *topicCopy) findGroups(ctx context.Context, topic string) error {
 		if err != nil {
 			return err
 		}
-		if g.Type != api.ShareGroup && !slices.Contains(c.skipGroups, g.Name) { // a share group has no commits
+		switch {
+		case slices.Contains(c.skipGroups, g.Name):
+		case g.Type == api.ShareGroup:
+			c.Warn("share group %q is not copied, because it has no committed offsets", g.Name)
+		default:
 			names = append(names, g.Name)
 		}
 	}

@@ -293,7 +293,11 @@ func (a *app) abortImport(ctx context.Context, s cli.Server, selection importer.
 	if err := a.Confirm(ctx, s, yes || len(names) == 0, fmt.Sprintf("abort the import of %s, and delete the copies", count)); err != nil {
 		return err
 	}
-	if err := c.AbortImports(a.Limit(ctx), names...); err != nil {
+	confirmed := map[string]uint32{}
+	for _, name := range names {
+		confirmed[name] = topics[name].Partitions[0].Number
+	}
+	if err := c.AbortImports(a.Limit(ctx), confirmed); err != nil {
 		return err
 	}
 	return a.Print(fmt.Sprintf("deleted %s\n", count)+section("topics", names), map[string][]string{"topics": names})
