@@ -129,6 +129,11 @@ func (in *instance) startNode() error {
 		in.cluster.Close()
 		return fmt.Errorf("start node %d: %w", o.Self, err)
 	}
+	if _, exists := in.node.Catalog().Lookup(wire.FormerUsersTopic); exists {
+		in.node.Stop()
+		in.cluster.Close()
+		return fmt.Errorf("%s has users in an earlier format, which this version of Zue cannot enforce: start with an empty directory", o.Dir)
+	}
 	in.cluster.Start(in.node)
 	// The log of a single server is visible to readers once the node leads. If the node has failed, it still answers reads.
 	for err := error(core.ErrNoLeader); in.cluster.Alone() && errors.Is(err, core.ErrNoLeader); {

@@ -15,11 +15,14 @@ const (
 	OffsetsTopic = "__consumer_offsets"
 )
 
+// FormerUsersTopic had the users in earlier builds. A server refuses a log with this topic, which it would otherwise serve without authentication.
+const FormerUsersTopic = "__users"
+
 // kafkaTopics has the names that Kafka's tools take for a broker's own topics.
 var kafkaTopics = []string{OffsetsTopic, "__transaction_state", "__share_group_state", "__cluster_metadata"}
 
-// ReservedTopic reports whether a name begins with [ReservedPrefix], or is that of one of Kafka's internal topics. No client may create,
+// ReservedTopic reports whether a name begins with [ReservedPrefix], or is [FormerUsersTopic] or that of one of Kafka's internal topics. No client may create,
 // change or delete such a topic, or append to it.
 func ReservedTopic(name string) bool {
-	return strings.HasPrefix(name, ReservedPrefix) || slices.Contains(kafkaTopics, name)
+	return strings.HasPrefix(name, ReservedPrefix) || name == FormerUsersTopic || slices.Contains(kafkaTopics, name)
 }

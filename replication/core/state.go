@@ -172,7 +172,7 @@ func decodeAnyState(b []byte) (s state, err error) {
 		d.Fail("invalid phase, node or cluster")
 	}
 	if err := d.End(); err != nil {
-		return s, fmt.Errorf("%w: it is malformed: %w", ErrState, err)
+		return s, fmt.Errorf("%w: it is malformed, or a build with another format has written it, so do not delete it: %w", ErrState, err)
 	}
 	return s, nil
 }

@@ -1,0 +1,27 @@
+package server
+
+import (
+	"net"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/tests/harness"
+)
+
+// An operator has removed the state file, with which this server refused the log of an earlier version.
+func TestFormerUsersAreNotIgnored(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	log, err := storage.Open(dir, storage.Options{ManualCommit: true})
+	require.NoError(t, err)
+	body, _ := catalog.New(10, catalog.DefaultPolicy).Change([]catalog.Change{{Op: catalog.Create, Name: "__users", Partitions: 1}})
+	require.NoError(t, log.WriteEntries(storage.NewEntry(1, 1, storage.KindControl, body)))
+	require.NoError(t, log.Close())
+	for range 2 { // the first start writes a new state file
+		_, err = StartMember(MemberOptions{Dir: dir, Listener: harness.Listen(t).(*net.TCPListener)})
+		require.ErrorContains(t, err, "users in an earlier format")
+	}
+}
