@@ -48,7 +48,7 @@ func (c *Cluster) AgainstAdding(n api.NewNode) string {
 		}
 	}
 	if risks := c.BootstrapRisks(); !n.Replace && !n.Force && len(risks) > 0 {
-		return fmt.Sprintf("node %d was not added, because %s. To add it anyway, pass --force", n.Node, strings.Join(risks, "; "))
+		return fmt.Sprintf("node %d was not added, because %s. To add it anyway, pass --force (in the API, \"force\": true)", n.Node, strings.Join(risks, "; "))
 	}
 	return ""
 }

@@ -57,7 +57,7 @@ type UserName struct {
 // Password is the new password of a user, in one of two forms.
 type Password struct {
 	User        string             `json:"user" example:"shop"`
-	Password    string             `json:"password,omitempty" maxLength:"1024"`
+	Password    string             `json:"password,omitempty" minLength:"8" maxLength:"1024"`
 	Credentials []scram.Credential `json:"credentials,omitempty" maxItems:"2" doc:"Instead of password, so that the server never sees it (RFC 5802). Mechanism 1 is SCRAM-SHA-256, and 2 is SCRAM-SHA-512."`
 }
 

@@ -226,7 +226,7 @@ func sizeOf(path string) (size int64) {
 
 // found prints which records a log has.
 func (r *rebuilder) found(src *rebuild.Source) {
-	whose := "a log that no server has used"
+	whose := "a log of the storage library, or one without its state file"
 	if src.Peer != 0 {
 		whose = fmt.Sprintf("the log of node %d of cluster %016x", src.Peer.Node(), src.Cluster)
 	}
@@ -305,7 +305,11 @@ func (r *rebuilder) replace(ctx context.Context, from, dir, why string, explain 
 		return err
 	}
 	r.result.OldDir = old
-	fmt.Fprintf(r.out, "Done: %s has the log of node %d of the new cluster %016x.\n", dir, id.Peer.Node(), id.Cluster)
+	if id.Member {
+		fmt.Fprintf(r.out, "Done: %s has the log of node %d of the new cluster %016x.\n", dir, id.Peer.Node(), id.Cluster)
+	} else {
+		fmt.Fprintf(r.out, "Done: the storage library can use the log in %s again, or a server can take it over.\n", dir)
+	}
 	r.next(dir)
 	return nil
 }

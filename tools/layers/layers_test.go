@@ -61,7 +61,7 @@ func eachFile(t *testing.T, dir string, visit func(pkg string, f *ast.File, at f
 	const root = "../../"
 	files, count := token.NewFileSet(), 0
 	require.NoError(t, filepath.WalkDir(root+dir, func(name string, entry fs.DirEntry, err error) error {
-		if err == nil && entry.IsDir() && name != root && strings.HasPrefix(entry.Name(), ".") {
+		if err == nil && entry.IsDir() && name != root && strings.ContainsAny(entry.Name()[:1], "._") { // the go command ignores these, too
 			return fs.SkipDir
 		}
 		if err != nil || !strings.HasSuffix(name, ".go") || strings.HasSuffix(name, "_test.go") {

@@ -99,7 +99,7 @@ func (c *Cluster) checkNew(n core.Node, reached string) (own string, err error) 
 	ownLoopback, err := CheckAddress(address)
 	switch {
 	case err != nil:
-		return "", fmt.Errorf("the address of this server, %q: %w; restart it with --advertise <host:port>", address, err)
+		return "", fmt.Errorf("the address of this server, %q: %w; restart it with --advertise <host:port>, or pass leader_address", address, err)
 	case own == n.Address:
 		return "", fmt.Errorf("%s is the address of node %d, which is this server: each node needs a different address and a different number", own, c.o.Self)
 	case ownLoopback && !loopback:
