@@ -29,7 +29,7 @@ static void set_state(const char *dir, int shared) {
     int i, fd = open_file(dir, "state");
     CHECK(pread(fd, state, 72, 0) == 72);
     memset(state + 56, 0, 16);
-    state[56] = shared ? 2 : 0;
+    state[56] = shared ? 4 | 2 : 4;
     state[60] = 4;
     memcpy(state + 72, "vote", 4);
     crc = test_checksum(state + 4, sizeof state - 4);
@@ -77,10 +77,10 @@ int main(void) {
     CHECK(last_term(dir) == 1);
 
     set_state(dir, 0);
-    append_two(dir, 6);
-    CHECK(last_term(dir) == 2);
-    append_two(dir, 8);
-    CHECK(last_term(dir) == 3);
+    CALL(ZUE_OK, zue_open(dir, &o, &log));
+    CALL(ZUE_ETOPICS, zue_append(log, "k", 1, "one", 3, NULL));
+    CALL(ZUE_OK, zue_verify(log, NULL));
+    CALL(ZUE_OK, zue_close(log));
 
     set_state(dir, 1);
     CALL(ZUE_ESHARED, zue_open(dir, &o, &log));
@@ -88,9 +88,5 @@ int main(void) {
     CHECK(strstr(zue_last_error(), "zue-server") != NULL);
     o.flags = ZUE_READ_ONLY;
     CALL(ZUE_ESHARED, zue_open(dir, &o, &log));
-
-    set_state(dir, 0);
-    append_two(dir, 10);
-    CHECK(last_term(dir) == 4);
     return 0;
 }
