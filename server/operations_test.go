@@ -140,7 +140,7 @@ func TestAdministrationOverHTTP(t *testing.T) {
 	a.as("shop").want(422, "POST /v1/users/shop/tokens", `{"expires":"9999-12-31T23:00:00-05:00"}`)
 	token := decoded[api.CreatedToken](t, a.as("shop").want(200, "POST /v1/users/shop/tokens", ""))
 	bearer := a.with("Authorization", "Bearer "+token.Token)
-	root.want(422, "POST /v1/users/shop/password", `{"password":"short"}`)
+	root.want(400, "POST /v1/users/shop/password", `{"password":"short"}`)
 	bearer.want(403, "POST /v1/users/shop/password", `{"password":"outlasts the token"}`)
 	bearer.want(409, "POST /v1/topics/mine/trim", `{"partition":0,"before":2}`)
 	require.JSONEq(t, `{"start":1}`, bearer.want(200, "POST /v1/topics/mine/trim", `{"partition":0,"before":1.0}`))
