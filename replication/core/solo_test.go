@@ -307,3 +307,17 @@ func TestCheckpointDuringFailedWrite(t *testing.T) {
 	}
 	require.NoError(t, n.core.Err())
 }
+
+// A restarted solo node shows its records at once, and not only after its first clock entry.
+func TestSoloBarrierAfterRestart(t *testing.T) {
+	s, n := newSolo(t)
+	n.boot()
+	require.NoError(t, n.do(values("a")).Err)
+	n.stop()
+	n.boot()
+	var b core.Barrier
+	n.core.Barrier(&b)
+	s.settle()
+	require.NoError(t, b.Err)
+	require.EqualValues(t, 1, b.End, "the barrier misses an acknowledged record")
+}

@@ -27,7 +27,6 @@ var plantedBugs = []plantedBug{
 	{name: "no catalog rollback", profile: "elections", violation: "malformed entry: a batch at offset"},
 	{name: "stale checkpoint", profile: "elections", violation: "malformed entry: checkpoint"},
 	{name: "uncommitted backup", profile: "elections", violation: "backup: it ends at"},
-	{name: "barrier before commit", profile: "restarts", violation: `node \d lacks`},
 	{name: "chain lost at install", profile: "lost-disks", violation: "another node has committed"},
 	{name: "old incarnation", profile: "lost-disks", violation: "has not recovered"},
 	{name: "vote while blank", profile: "lost-disks", violation: "has not recovered"},
@@ -130,6 +129,7 @@ var plantedBugs = []plantedBug{
 	{name: "conflict forgotten", profile: "bucket-clones", violation: "although two servers use the prefix"},
 
 	// Seeds find these bugs too rarely, even with a profile.
+	{name: "barrier before commit", test: "replication/core.TestSoloBarrierAfterRestart", violation: "misses an acknowledged record"},
 	{name: "suffix stays", test: "storage.TestTruncateSuffixInSegmentOfAnySize", violation: `actual *: uint64\(0x6\)`},
 	{name: "stale partition index", test: "storage.TestPartitions", violation: "locate offset .* corrupt"},
 	{name: "cut bytes not saved", test: "storage.TestCutBytesAreSavedFirst", violation: "the cut entry is in no file"},
