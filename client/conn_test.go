@@ -128,6 +128,44 @@ func TestResponsesWithoutARequest(t *testing.T) {
 	}
 }
 
+// lateWriter accepts all bytes, but its writes return only after Close.
+type lateWriter struct {
+	net.Conn
+	writing, closed chan struct{}
+}
+
+func (c lateWriter) Write(b []byte) (int, error) {
+	signal(c.writing)
+	<-c.closed
+	return len(b), nil
+}
+
+func (c lateWriter) Close() error {
+	close(c.closed)
+	return c.Conn.Close()
+}
+
+// The client sends an append just after it has read the last response of a node that is shutting down.
+func TestAppendAfterTheLastResponse(t *testing.T) {
+	t.Parallel()
+	near, far := net.Pipe()
+	defer far.Close()
+	socket := lateWriter{Conn: near, writing: make(chan struct{}, 1), closed: make(chan struct{})}
+	c := newConn(socket, "pipe", Options{})
+	defer c.Close()
+	results := make(chan error, 2)
+	done := func(_ uint64, err error) { results <- err }
+	require.NoError(t, c.AppendAsync(t.Context(), nil, nil, done))
+	<-socket.writing
+	require.NoError(t, c.AppendAsync(t.Context(), nil, nil, done))
+
+	last := &wire.Error{Code: wire.CodeOverloaded, Message: "this node is shutting down"}
+	_, err := far.Write(last.AppendTo(wire.AppendResponse{}.AppendTo(nil)))
+	require.NoError(t, err)
+	require.NoError(t, <-results)
+	requireOutcome(t, ErrNotApplied, <-results)
+}
+
 func TestServerClosesConnectionInAResponse(t *testing.T) {
 	t.Parallel()
 	near, far := net.Pipe()

@@ -80,7 +80,11 @@ func (c *conn) send(frames []byte) error {
 // ones.
 func (c *conn) receiveAll(senderDone <-chan struct{}) {
 	defer close(c.finished)
-	c.abort(c.receive())
+	cause := c.receive()
+	c.abort(cause)
+	// A server that says "overloaded" without a request carries out no more requests, although the sender may just have written some.
+	refusal, refused := errors.AsType[*wire.Error](cause)
+	ignored := refused && refusal.Code == wire.CodeOverloaded
 	// The number of sent bytes is final only after the sender has ended.
 	<-senderDone
 	c.mu.Lock()
@@ -90,7 +94,7 @@ func (c *conn) receiveAll(senderDone <-chan struct{}) {
 	for _, q := range left {
 		// The server ignores a frame that was not sent completely.
 		outcome := ErrNotApplied
-		if q.end <= sent {
+		if q.end <= sent && !ignored {
 			outcome = ErrMaybeApplied
 		}
 		c.fail(q, outcome, err)
