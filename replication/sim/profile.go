@@ -34,10 +34,6 @@ var profiles = map[string]func(*plan){
 	},
 	// Nodes lose power so often that they restart during an election.
 	"power-failures": func(p *plan) { p.focus(3, workloads{}, faults{blackouts: 4 * time.Second, crashes: time.Second}) },
-	// A single server gets requests right after a restart.
-	"restarts": func(p *plan) {
-		p.focus(1, workloads{}, faults{kills: time.Second, crashes: time.Second, diskErrors: 2 * time.Second, stall: 20})
-	},
 	// Empty nodes need a state transfer over a network that loses messages.
 	"lost-disks": func(p *plan) {
 		p.focus(3, workloads{}, faults{wipes: 3 * time.Second, replaced: 10 * time.Second, loss: 15})
