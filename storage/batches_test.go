@@ -212,7 +212,7 @@ func rawRecords(t *testing.T, l *Log, offset, limit uint64) (out []Record) {
 			return out
 		}
 		offset = raw.Next
-		entries, err := NewEntryReader(raw)
+		entries, err := newEntryReader(raw)
 		require.NoError(t, err)
 		for {
 			e, ok, err := entries.Next()

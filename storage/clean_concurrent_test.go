@@ -150,7 +150,7 @@ func readRawKept(l *Log, rng *rand.Rand) error {
 		if err != nil {
 			return err
 		}
-		entries, err := NewEntryReader(raw)
+		entries, err := newEntryReader(raw)
 		for ok := err == nil; ok && err == nil; {
 			var e Entry
 			if e, ok, err = entries.Next(); ok && err == nil {

@@ -213,7 +213,7 @@ func (m *cleanModel) raw(l *Log, from uint64) {
 		require.NoError(m.t, err)
 		require.Greater(m.t, raw.Next, offset)
 		require.True(m.t, len(raw.Bytes) > 0 || raw.Next == end)
-		entries, err := NewEntryReader(raw)
+		entries, err := newEntryReader(raw)
 		require.NoError(m.t, err)
 		for {
 			e, ok, err := entries.Next()

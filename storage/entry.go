@@ -12,7 +12,7 @@ const (
 	// headers. It holds for every entry of every log, also after cleaning. Zue's frames are sized to carry such an entry.
 	MaxEntryBytes = layout.MaxEntryBytes
 	// MaxBatchBytes is the maximum length of a batch, in bytes. It leaves room in an entry for a table with one row.
-	MaxBatchBytes = MaxEntryBytes - 28
+	MaxBatchBytes = MaxEntryBytes - batch.MinTableBytes
 	// MaxDecompressedBytes is the maximum length of a batch's records after decompression, in bytes.
 	MaxDecompressedBytes = 32 << 20
 )

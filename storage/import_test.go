@@ -94,7 +94,7 @@ func offsetsByRaw(t *testing.T, l *Log) (offsets []uint64) {
 	for global := uint64(0); global < l.EndOffset(); {
 		raw, lease, err := l.ReadRaw(global, l.EndOffset(), 1)
 		require.NoError(t, err)
-		entries, err := NewEntryReader(raw)
+		entries, err := newEntryReader(raw)
 		require.NoError(t, err)
 		e, _, err := entries.Next()
 		require.NoError(t, err)

@@ -30,6 +30,7 @@ type RawEntries struct {
 const FormatCleaned = 3
 
 // Entries returns the entries without verifying them again. So r must come from a read of this process, whose lease is not released.
+// The iteration accesses the mapped file, so it belongs inside [Lease.Access].
 func (r RawEntries) Entries() iter.Seq[Entry] {
 	return func(yield func(Entry) bool) {
 		for rest := r.Bytes; len(rest) > 0; {
@@ -146,10 +147,10 @@ func (l *Log) WaitFor(ctx context.Context, offset uint64) error {
 	return err
 }
 
-// EntryReader decodes the entries that [Log.ReadStored] has returned, possibly on another machine. For each entry, it verifies the checksums of the
+// entryReader decodes the entries that [Log.ReadStored] has returned, possibly on another machine. For each entry, it verifies the checksums of the
 // header and the body, and that the entry follows the one before it. Entries of a cleaned segment need only have
 // ascending offsets.
-type EntryReader struct {
+type entryReader struct {
 	b    []byte
 	seed layout.Seed
 	gaps bool
@@ -157,17 +158,17 @@ type EntryReader struct {
 	any  bool
 }
 
-// NewEntryReader returns a reader of raw. The error wraps ErrVersion if this library does not know the format.
-func NewEntryReader(raw RawEntries) (*EntryReader, error) {
+// newEntryReader returns a reader of raw. The error wraps ErrVersion if this library does not know the format.
+func newEntryReader(raw RawEntries) (*entryReader, error) {
 	if len(raw.Bytes) > 0 && raw.Format != layout.Version && raw.Format != FormatCleaned {
 		return nil, fmt.Errorf("%w: the entries have format %d, but this library reads format %d", ErrVersion, raw.Format, layout.Version)
 	}
-	return &EntryReader{b: raw.Bytes, seed: layout.NewSeed(raw.Seed), gaps: raw.Format == FormatCleaned}, nil
+	return &entryReader{b: raw.Bytes, seed: layout.NewSeed(raw.Seed), gaps: raw.Format == FormatCleaned}, nil
 }
 
 // Next returns the next entry, or false after the last one. The entry's body points into the bytes that the reader was
 // given. An error wraps ErrCorrupt, and all later calls return it, too.
-func (r *EntryReader) Next() (Entry, bool, error) {
+func (r *entryReader) Next() (Entry, bool, error) {
 	if len(r.b) == 0 {
 		return Entry{}, false, nil
 	}

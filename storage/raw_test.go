@@ -61,7 +61,7 @@ func TestReadRaw(t *testing.T) {
 // recordsOf decodes raw entries. It returns the values of the records from offset on, and the number of entries.
 func recordsOf(t *testing.T, raw RawEntries, offset uint64) (values []string, entries int) {
 	t.Helper()
-	r, err := NewEntryReader(raw)
+	r, err := newEntryReader(raw)
 	require.NoError(t, err)
 	for {
 		e, ok, err := r.Next()
@@ -127,7 +127,7 @@ func TestEntryReaderFindsDamage(t *testing.T) {
 		bad := raw
 		bad.Bytes = append([]byte(nil), raw.Bytes...)
 		bad.Bytes[i/8] ^= 1 << (i % 8)
-		r, err := NewEntryReader(bad)
+		r, err := newEntryReader(bad)
 		require.NoError(t, err)
 		for n = 0; ; n++ {
 			_, ok, e := r.Next()
@@ -144,14 +144,14 @@ func TestEntryReaderFindsDamage(t *testing.T) {
 	}
 	bodyLen, _, _ := layout.Hop(raw.Bytes)
 	for cut := range raw.Bytes {
-		r, err := NewEntryReader(RawEntries{Bytes: raw.Bytes[:cut], Format: raw.Format, Seed: raw.Seed})
+		r, err := newEntryReader(RawEntries{Bytes: raw.Bytes[:cut], Format: raw.Format, Seed: raw.Seed})
 		require.NoError(t, err)
 		for ok := true; ok && err == nil; {
 			_, ok, err = r.Next()
 		}
 		require.Equal(t, cut == 0 || cut == int(layout.EntrySize(bodyLen)), err == nil, "cut at %d", cut)
 	}
-	_, err = NewEntryReader(RawEntries{Bytes: raw.Bytes, Format: 2})
+	_, err = newEntryReader(RawEntries{Bytes: raw.Bytes, Format: 2})
 	require.ErrorIs(t, err, ErrVersion)
 	lease.Release()
 	require.NoError(t, l.Close())
@@ -168,7 +168,7 @@ func FuzzEntryReader(f *testing.F) {
 			copy(b[4:], crcOf(b[layout.EntryHeaderSize:layout.EntryHeaderSize+n]))
 			copy(b, binary.LittleEndian.AppendUint32(nil, layout.NewSeed(seed).Checksum(b[4:layout.EntryHeaderSize])))
 		}
-		r, err := NewEntryReader(RawEntries{Bytes: b, Format: layout.Version, Seed: seed})
+		r, err := newEntryReader(RawEntries{Bytes: b, Format: layout.Version, Seed: seed})
 		require.NoError(t, err)
 		for {
 			e, ok, err := r.Next()

@@ -36,6 +36,15 @@ func (l Lease) Append(dst, b []byte) (out []byte, err error) {
 	return append(dst, b...), nil
 }
 
+// Access calls read, which accesses slices that came with the lease, and returns its error. If the disk fails to deliver the mapped bytes,
+// read is interrupted as by a panic, and Access returns a *FaultError.
+func (l Lease) Access(read func() error) (err error) {
+	if l.s != nil {
+		defer catchFault(l.s.path, &err, debug.SetPanicOnFault(true))
+	}
+	return read()
+}
+
 // Read returns the record at offset. Its Key, Value and Headers must not be modified. They stay valid until the lease
 // is released, even after Close, and even if the record is removed from the log. They point into the mapped file, or to
 // the heap if the batch is compressed.
@@ -46,7 +55,7 @@ func (l Lease) Append(dst, b []byte) (out []byte, err error) {
 //
 // The operating system reads mapped bytes from the disk when they are first accessed. If the disk fails then, or
 // another program has truncated the file, the methods of this package return a *FaultError. But if the caller accesses
-// the slices, the process ends with a signal, except under debug.SetPanicOnFault. (A system call that gets such a slice
+// the slices, the process ends with a signal, except inside [Lease.Access]. (A system call that gets such a slice
 // fails with EFAULT.) [Log.ReadInto] avoids this risk by copying.
 //
 // Errors: *OffsetError if the log does not have the offset; ErrNoRecord if the record was removed; *CorruptionError if

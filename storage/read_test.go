@@ -434,15 +434,13 @@ func TestCopyTruncatedFile(t *testing.T) {
 	}
 	s := (*l.segments.Load())[0]
 	require.NoError(t, os.Truncate(s.path, 4096))
-	copying := func() (err error) {
-		defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-		rec := Record{Value: s.b[100_000:100_100]}
-		copyRecord(&rec, nil)
-		return nil
-	}
-	require.ErrorIs(t, copying(), ErrFault)
 	require.NoError(t, s.acquire())
 	lease := Lease{s}
+	copying := func() error {
+		copyRecord(&Record{Value: s.b[100_000:100_100]}, nil)
+		return nil
+	}
+	require.ErrorIs(t, lease.Access(copying), ErrFault)
 	dst, err := lease.Append([]byte("x"), s.b[100:102])
 	require.NoError(t, err)
 	require.Len(t, dst, 3)

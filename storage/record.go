@@ -47,13 +47,24 @@ type verifiedBatch struct {
 	epoch   uint64      // of the log, which changes when the log is truncated
 }
 
+// acquireSegment returns the batch's segment, which the caller must release, or nil if it has been removed or cleaned since.
+func (b *verifiedBatch) acquireSegment(segments []*segment) *segment {
+	s := segmentWith(segments, b.segment)
+	unchanged := s != nil && s.first() == b.segment && s.stored == b.seed
+	if !unchanged || s.acquire() != nil {
+		return nil
+	}
+	return s
+}
+
 // findBatch returns the last batch of a partition that starts at or before offset. The caller must release the segment, also after an error.
 func (l *Log) findBatch(partition uint32, offset uint64) (*segment, verifiedBatch, error) {
 	epoch, now := l.epoch.Load(), l.opts.Executor.Now()
 	segments := *l.segments.Load()
-	if b, found := l.verified.get(partition, offset, now); found && b.epoch == epoch && !l.done.Load() {
-		if s := segmentWith(segments, b.segment); s != nil && s.first() == b.segment && s.stored == b.seed && s.acquire() == nil {
-			return s, b, nil
+	cached, found := l.verified.get(partition, offset, now)
+	if found && cached.epoch == epoch && !l.done.Load() {
+		if s := cached.acquireSegment(segments); s != nil {
+			return s, cached, nil
 		}
 	}
 	search := partitionSearch{log: l, segments: segments, partition: partition, offset: offset, limit: 1}

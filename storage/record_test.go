@@ -103,9 +103,10 @@ func TestIndexedBatchIsVerifiedAgain(t *testing.T) {
 }
 
 func BenchmarkReadPartitionRecord(b *testing.B) {
-	const records = 1_000_000
-	for _, perBatch := range []int{1, 500} {
-		b.Run(fmt.Sprintf("batch=%d", perBatch), func(b *testing.B) {
+	// The rows of the short log are too few to be sorted for a fetch.
+	for _, shape := range [][2]int{{1_000_000, 1}, {1_000_000, 500}, {4000, 1}} {
+		records, perBatch := shape[0], shape[1]
+		b.Run(fmt.Sprintf("records=%d/batch=%d", records, perBatch), func(b *testing.B) {
 			l, err := Open(b.TempDir(), Options{Sync: SyncNever()})
 			require.NoError(b, err)
 			defer l.Close()
@@ -114,7 +115,7 @@ func BenchmarkReadPartitionRecord(b *testing.B) {
 			}
 			b.ReportAllocs()
 			for b.Loop() {
-				_, _, lease, err := l.ReadPartitionRecord(7, rand.Uint64N(records), nil)
+				_, _, lease, err := l.ReadPartitionRecord(7, rand.Uint64N(uint64(records)), nil)
 				if err != nil {
 					b.Fatal(err)
 				}

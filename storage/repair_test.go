@@ -196,7 +196,7 @@ func (m *repairTest) whole(l *Log) {
 	for offset := uint64(0); offset < l.EndOffset(); {
 		raw, lease, err := l.ReadRaw(offset, math.MaxUint64, 3000)
 		require.NoError(m.t, err)
-		r, err := NewEntryReader(raw)
+		r, err := newEntryReader(raw)
 		require.NoError(m.t, err)
 		for n := 0; ; n++ {
 			e, ok, err := r.Next()

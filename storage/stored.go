@@ -226,7 +226,7 @@ func (w *SegmentWriter) add(s *Stored) error {
 	if err := w.w.log.closing(); err != nil {
 		return err
 	}
-	entries, err := NewEntryReader(s.RawEntries)
+	entries, err := newEntryReader(s.RawEntries)
 	if err != nil {
 		return err
 	}

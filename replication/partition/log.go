@@ -28,7 +28,10 @@ type LogBatch struct {
 func (r Reader) LogBatches(view catalog.LogView, offset, end uint64, maxBytes int) (batches []LogBatch, next uint64, lease storage.Lease, err error) {
 	raw, lease, err := r.Log.ReadRaw(offset, end, min(maxBytes, maxLogBytes))
 	if err == nil {
-		batches, next, err = r.With(ReadCommitted).visibleIn(raw, view, offset)
+		err = lease.Access(func() (err error) {
+			batches, next, err = r.With(ReadCommitted).visibleIn(raw, view, offset)
+			return err
+		})
 	}
 	// This check comes last, because records can be tiered during the read.
 	if first, refusal := r.Catalog.TieredEnd(); refusal != nil {

@@ -26,6 +26,9 @@ func (r Row) IsGap() bool { return r.Partition == GapPartition }
 // rowBytes is the length of an encoded row. The rows follow their number, which has 4 bytes.
 const rowBytes = 24
 
+// MinTableBytes is the length in bytes of a table with one row.
+const MinTableBytes = 4 + rowBytes
+
 // maxOffset is the maximum of an offset.
 const maxOffset = 1 << 62
 
