@@ -88,9 +88,8 @@ type loader struct {
 	loaded *loadedPages
 	end    int64
 
-	ranges [loadRanges]pageRange
-	count  int // of ranges
-	pages  int // in these
+	ranges []pageRange // not an array, because most reads need no range, and would only copy it
+	pages  int         // in ranges
 }
 
 type pageRange struct{ from, to int }
@@ -101,8 +100,8 @@ func (l *loader) want(pos, n int64) {
 	stop := int((min(pos+n, l.end) + pageSize - 1) / pageSize)
 	for page := int(pos / pageSize); page < stop; {
 		var previous *pageRange
-		if l.count > 0 {
-			previous = &l.ranges[l.count-1]
+		if len(l.ranges) > 0 {
+			previous = &l.ranges[len(l.ranges)-1]
 		}
 		if l.loaded.has(page) || previous != nil && previous.from <= page && page < previous.to {
 			page++
@@ -113,13 +112,15 @@ func (l *loader) want(pos, n int64) {
 		switch {
 		case previous != nil && previous.to == page:
 			r.from = previous.from
-			l.count, l.pages = l.count-1, l.pages-(previous.to-previous.from)
+			l.pages -= previous.to - previous.from
+			l.ranges = l.ranges[:len(l.ranges)-1]
 		case l.loaded.blocks[page/blockPages].reads.Add(1) > denseReads:
 			r = pageRange{start, min(last, start+blockPages)}
 		}
-		l.ranges[l.count] = r
-		l.count, l.pages, page = l.count+1, l.pages+r.to-r.from, r.to
-		if l.count == loadRanges || l.pages >= loadPages {
+		l.ranges = append(l.ranges, r)
+		l.pages += r.to - r.from
+		page = r.to
+		if len(l.ranges) == loadRanges || l.pages >= loadPages {
 			l.wait()
 		}
 	}
@@ -128,14 +129,14 @@ func (l *loader) want(pos, n int64) {
 // wait returns when the wanted ranges are in memory, or cannot be read. The access to them reports that.
 func (l *loader) wait() {
 	missing := l.ranges[:0]
-	for _, r := range l.ranges[:l.count] {
+	for _, r := range l.ranges {
 		if l.m.Resident(l.bytesOf(r)) {
 			l.loaded.add(r)
 		} else {
 			missing = append(missing, r)
 		}
 	}
-	l.count, l.pages = 0, 0
+	l.ranges, l.pages = l.ranges[:0], 0
 	if len(missing) == 0 {
 		return
 	}

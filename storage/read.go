@@ -62,7 +62,7 @@ func (l Lease) Access(read func() error) (err error) {
 // the record's entry is damaged; *FaultError; ErrClosed.
 func (l *Log) Read(offset uint64) (Record, Lease, error) {
 	var rec Record
-	lease, err := l.readAt(offset, func(s *segment) error { return s.read(offset, unzipper{cache: &l.unzip}, &rec) })
+	lease, err := l.readAt(offset, func(s *segment) error { return s.read(offset, &l.unzip, &rec) })
 	if err != nil {
 		return Record{}, Lease{}, err
 	}
@@ -76,7 +76,7 @@ func (l *Log) ReadInto(offset uint64, dst []byte) (Record, []byte, error) {
 	out := dst
 	lease, err := l.readAt(offset, func(s *segment) (err error) {
 		defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-		if err := s.read(offset, unzipper{cache: &l.unzip}, &rec); err != nil {
+		if err := s.read(offset, &l.unzip, &rec); err != nil {
 			return err
 		}
 		out = copyRecord(&rec, dst)
@@ -223,7 +223,7 @@ func copyRecord(rec *Record, dst []byte) []byte {
 }
 
 // read decodes the record at offset. Only a cleaned segment, or an imported batch, may lack it.
-func (s *segment) read(offset uint64, z unzipper, rec *Record) (err error) {
+func (s *segment) read(offset uint64, z *unzipped, rec *Record) (err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	e, err := s.entryWith(offset, s.end.Load())
 	if err != nil {
@@ -266,12 +266,12 @@ func (s *segment) entryWith(offset uint64, end int64) (e foundEntry, err error) 
 }
 
 // read decodes the record at offset, or returns ErrNoRecord.
-func (e *foundEntry) read(offset uint64, z unzipper, rec *Record) error {
+func (e *foundEntry) read(offset uint64, z *unzipped, rec *Record) error {
 	body, first, err := batchWith(&e.h, e.body, offset)
 	if err != nil {
 		return err
 	}
-	r, err := z.reader(batchIn(&e.h, first), first, body)
+	r, err := z.reader(batchIn(&e.h, first), first, body, nil)
 	if err != nil {
 		return err
 	}
@@ -481,27 +481,22 @@ func batchIn(h *layout.EntryHeader, first uint64) batchID {
 	return batchID{container: h.Chain, position: first, checksum: h.BodyCRC}
 }
 
-// unzipper decompresses batches for one reader. If reserve is not nil, it can refuse: see [Log.ReadPartitionRecord].
-type unzipper struct {
-	cache   *unzipped
-	reserve func(bytes int) error
-}
-
-// errReserve marks an error of unzipper.reserve, which is no damage.
+// errReserve marks an error of a reader's reserve function, which is no damage.
 var errReserve = errors.New("decompress")
 
 // reader returns a reader of the records of a verified batch, which starts at offset first.
-func (z unzipper) reader(id batchID, first uint64, body []byte) (batch.Reader, error) {
+// If reserve is not nil, it can refuse the decompression: see [Log.ReadPartitionRecord].
+func (z *unzipped) reader(id batchID, first uint64, body []byte, reserve func(bytes int) error) (batch.Reader, error) {
 	r, err := batch.NewReader(body, first)
 	if err == nil || !errors.Is(err, batch.ErrCompressed) {
 		return r, err
 	}
-	if z.reserve != nil {
-		if err := z.reserve(batch.DecompressedSize(body, MaxDecompressedBytes)); err != nil {
+	if reserve != nil {
+		if err := reserve(batch.DecompressedSize(body, MaxDecompressedBytes)); err != nil {
 			return batch.Reader{}, fmt.Errorf("%w: %w", errReserve, err)
 		}
 	}
-	if p := z.cache.last.Load(); p != nil {
+	if p := z.last.Load(); p != nil {
 		if last := p.Value(); last != nil && last.id == id {
 			return batch.NewReader(last.body, first)
 		}
@@ -509,6 +504,6 @@ func (z unzipper) reader(id batchID, first uint64, body []byte) (batch.Reader, e
 	if body, err = batch.Decompress(nil, body, MaxDecompressedBytes); err != nil {
 		return batch.Reader{}, err
 	}
-	z.cache.last.Store(new(weak.Make(&unzippedBody{id, body})))
+	z.last.Store(new(weak.Make(&unzippedBody{id, body})))
 	return batch.NewReader(body, first)
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/storage/executor"
 	"github.com/zue-log/zue/storage/internal/layout"
 )
 
@@ -25,7 +26,7 @@ func (l *Log) ReadPartitionRecord(partition uint32, offset uint64, reserve func(
 	s, err := l.consistent(func() (*segment, error) {
 		s, found, err := l.findBatch(partition, offset)
 		if err == nil {
-			b, err = s.readRecord(&found, offset, unzipper{&l.unzip, reserve}, &rec)
+			b, err = s.readRecord(&found, offset, reserve, &rec)
 		}
 		return s, err
 	})
@@ -59,9 +60,9 @@ func (b *verifiedBatch) acquireSegment(segments []*segment) *segment {
 
 // findBatch returns the last batch of a partition that starts at or before offset. The caller must release the segment, also after an error.
 func (l *Log) findBatch(partition uint32, offset uint64) (*segment, verifiedBatch, error) {
-	epoch, now := l.epoch.Load(), l.opts.Executor.Now()
+	epoch := l.epoch.Load()
 	segments := *l.segments.Load()
-	cached, found := l.verified.get(partition, offset, now)
+	cached, found := l.verified.get(partition, offset, l.opts.Executor)
 	if found && cached.epoch == epoch && !l.done.Load() {
 		if s := cached.acquireSegment(segments); s != nil {
 			return s, cached, nil
@@ -74,7 +75,7 @@ func (l *Log) findBatch(partition uint32, offset uint64) (*segment, verifiedBatc
 	b, err := search.best.verifyBatch(search.rows)
 	if err == nil && b.row.Length >= checkedBlock {
 		b.epoch = epoch
-		l.verified.put(b, offset, now)
+		l.verified.put(b, offset, l.opts.Executor.Now())
 	}
 	return search.best, b, err
 }
@@ -98,12 +99,12 @@ func (s *segment) verifyBatch(rows partitionRows) (b verifiedBatch, err error) {
 }
 
 // readRecord decodes the record at offset from a batch of s, and returns that batch.
-func (s *segment) readRecord(b *verifiedBatch, offset uint64, z unzipper, rec *Record) (_ PartitionBatch, err error) {
+func (s *segment) readRecord(b *verifiedBatch, offset uint64, reserve func(bytes int) error, rec *Record) (_ PartitionBatch, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	row := &b.row
 	body := s.b[row.Position:][:row.Length:row.Length]
 	id := batchID{container: b.segment, seed: b.seed, position: uint64(row.Position), checksum: row.Checksum}
-	records, err := z.reader(id, row.Offset, body)
+	records, err := s.log.unzip.reader(id, row.Offset, body, reserve)
 	if err == nil {
 		err = findRecord(&records, b.index.positionBefore(offset-row.Offset), offset, rec)
 	}
@@ -173,12 +174,12 @@ type cacheKey struct{ partition, offsetRange uint64 }
 func (c *batchCache) expired(now time.Time) bool { return now.Sub(c.since).Abs() > loadedFor }
 
 // get returns the batch that holds an offset of a partition.
-func (c *batchCache) get(partition uint32, offset uint64, now time.Time) (b verifiedBatch, found bool) {
+func (c *batchCache) get(partition uint32, offset uint64, clock executor.Executor) (b verifiedBatch, found bool) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	list := c.batches[cacheKey{uint64(partition), offset / cacheRange}]
 	i := sort.Search(len(list), func(i int) bool { return list[i].end > offset })
-	if i == len(list) || list[i].row.Offset > offset || c.expired(now) {
+	if i == len(list) || list[i].row.Offset > offset || c.expired(clock.Now()) {
 		return b, false
 	}
 	return list[i], true

@@ -151,7 +151,7 @@ func firstInBatch(ms int64, h *layout.EntryHeader, first uint64, body []byte, re
 	if err != nil || b.MaxTimestamp < ms {
 		return 0, false, err
 	}
-	r, err := z.reader(batchIn(h, first), first, body)
+	r, err := z.cache.reader(batchIn(h, first), first, body, z.reserve)
 	if err == nil && record > 0 {
 		err = r.Seek(record)
 	}
@@ -166,4 +166,10 @@ func firstInBatch(ms int64, h *layout.EntryHeader, first uint64, body []byte, re
 		}
 	}
 	return 0, false, err
+}
+
+// unzipper has what a search needs to decompress batches.
+type unzipper struct {
+	cache   *unzipped
+	reserve func(bytes int) error // may be nil
 }
