@@ -265,6 +265,7 @@ type Run struct {
 	keyRequired bool
 	bytes       int
 	records     []batch.Record
+	first       [1]batch.Record // holds a single record, so that most runs need no buffer
 	pooled      *[]batch.Record // owns records, unless it is nil
 }
 
@@ -282,9 +283,9 @@ func (r *Run) Takes(partition uint32, size int) bool {
 	return len(r.records) == 0 || partition == r.partition && len(r.records) < maxRun && r.bytes+size <= maxEntry
 }
 
-// AddRecord adds a record to a run that takes it, if the caller has the right write on the partition. The record must have no
-// timestamp, and stay valid until AppendRun. The topic's max.message.bytes applies to a batch with only this record.
-func (c *Caller) AddRecord(r *Run, partition uint32, rec batch.Record, size int) error {
+// AddRecord adds a record to a run that takes it, if the caller has the right write on the partition. Its key and value must
+// stay valid until AppendRun. The topic's max.message.bytes applies to a batch with only this record.
+func (c *Caller) AddRecord(r *Run, partition uint32, key, value []byte, size int) error {
 	if len(r.records) == 0 {
 		_, err := c.ResolveOnLeader(api.RightWrite, &PartitionRef{number: partition})
 		policy, _ := c.broker.policy(partition)
@@ -297,16 +298,26 @@ func (c *Caller) AddRecord(r *Run, partition uint32, rec batch.Record, size int)
 		}
 		r.partition, r.maxMessage, r.keyRequired = partition, policy.MaxMessageBytes, policy.Compact
 	}
-	if err := r.checkRecord(&rec, size); err != nil {
+	if err := r.checkRecord(&batch.Record{Key: key, Value: value}, size); err != nil {
 		c.broker.noteRefusal(c.Meter.Owner(), &PartitionRef{number: partition}, err)
 		return err
 	}
-	if r.records == nil {
-		r.pooled = runBuffers.Get().(*[]batch.Record)
-		r.records = (*r.pooled)[:0]
-	}
-	r.records, r.bytes = append(r.records, rec), r.bytes+size
+	r.add(key, value)
+	r.bytes += size
 	return nil
+}
+
+func (r *Run) add(key, value []byte) {
+	switch len(r.records) {
+	case 0:
+		r.records = r.first[:0]
+	case 1:
+		r.pooled = runBuffers.Get().(*[]batch.Record)
+		r.records = append((*r.pooled)[:0], r.first[0])
+	}
+	r.records = append(r.records, batch.Record{})
+	last := &r.records[len(r.records)-1] // filled in place, because a copy of the struct costs more than parsing the request
+	last.Key, last.Value = key, value
 }
 
 // park returns the buffer of the run to the pool, and continues with other records.
@@ -316,6 +327,7 @@ func (r *Run) park(records []batch.Record) {
 		*r.pooled = r.records
 		runBuffers.Put(r.pooled)
 	}
+	clear(r.first[:])
 	r.records, r.pooled = records, nil
 }
 

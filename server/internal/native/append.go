@@ -6,7 +6,6 @@ import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/conn"
-	"github.com/zue-log/zue/storage/batch"
 )
 
 // maxIdleRun is the maximum number of records in the run of a session that has paid for no input buffer.
@@ -67,23 +66,23 @@ func (s *session) takeRecord(payload []byte) error {
 	if err != nil {
 		return err
 	}
-	return s.addRecord(0, batch.Record{Key: m.Key, Value: m.Value}, len(payload))
+	return s.addRecord(0, m.Key, m.Value, len(payload))
 }
 
 // takePartitionRecord takes the record of an append request for any partition.
 func (s *session) takePartitionRecord(m wire.PartitionAppendRequest) error {
-	return s.addRecord(m.Partition, batch.Record{Key: m.Key, Value: m.Value}, len(m.Key)+len(m.Value))
+	return s.addRecord(m.Partition, m.Key, m.Value, len(m.Key)+len(m.Value))
 }
 
 // addRecord adds a record to the run. size is that of its request.
-func (s *session) addRecord(partition uint32, r batch.Record, size int) error {
+func (s *session) addRecord(partition uint32, key, value []byte, size int) error {
 	if !s.records.Takes(partition, size) || s.inputBytes == 0 && s.records.Len() == maxIdleRun {
 		s.submitRecords(false)
 	}
 	if err := s.Flush(); err != nil { // a slow client must not make the session wait while it has the buffer of a run
 		return err
 	}
-	return s.caller.AddRecord(&s.records, partition, r, size)
+	return s.caller.AddRecord(&s.records, partition, key, value, size)
 }
 
 // submitRecords appends the records of the run. last reports that no further request has arrived.
