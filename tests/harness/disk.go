@@ -48,14 +48,15 @@ func UseEmptyDisk() {
 }
 
 // StartOnDisk starts a node that is not running, on an empty disk of a size such as "16m". The disk ends with the process.
-func (n *Node) StartOnDisk(size string) {
+// A wrapper, as for [Node.Start], already sees the disk.
+func (n *Node) StartOnDisk(size string, wrapper ...string) {
 	n.t.Helper()
 	if err := tryMount(); err != nil {
 		Missing(n.t, "%v", err)
 	}
 	n.Wipe()
 	require.NoError(n.t, os.Mkdir(n.Dir, 0o700))
-	n.Start(withDisk(size, n.Dir)...)
+	n.Start(append(withDisk(size, n.Dir), wrapper...)...)
 }
 
 // FillDisk acts as another program that leaves only this many bytes of the disk from [Node.StartOnDisk]. The node must have

@@ -15,6 +15,8 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // newSmallCluster starts three nodes, each with a disk that has 16 MiB.
@@ -275,4 +277,24 @@ func TestTransactionsOnFullDisks(t *testing.T) {
 	require.NoError(t, committed.end(true), "a retry")
 	c.newTransactor("f", time.Hour)
 	c.requireCommitted("c")
+}
+
+// A server converts the storage library's log only if its disk has space for a second copy.
+func TestConversionNeedsFreeSpace(t *testing.T) {
+	t.Parallel()
+	original := t.TempDir()
+	log, err := storage.Open(original, storage.Options{SegmentBytes: 1 << 20})
+	require.NoError(t, err)
+	for range 100 {
+		_, err := log.Append(storage.Record{Value: []byte(strings.Repeat("v", 100_000))})
+		require.NoError(t, err)
+	}
+	require.NoError(t, log.Close())
+
+	for size, want := range map[string]string{"16m": "converting it needs .* of free space", "32m": "the log is converted"} {
+		n := harness.NewNode(t, 1, "--segment-size", "1MiB")
+		n.StartOnDisk(size, "sh", "-c", `cp -r "$1"/. "$2" && shift 2 && exec "$@"`, "sh", original, n.Dir)
+		n.Await(want)
+		n.Kill()
+	}
 }
