@@ -65,19 +65,20 @@ func runPage(t *testing.T, path string) {
 }
 
 // schemathesisConfig has all checks. It allows the status 422 for requests that match the description, because a schema cannot say what
-// the settings of a topic accept, and 401, because only a key can add the first user. A long list gets 413 whether it is valid or not.
-// The nodes of the cluster are left alone.
+// the settings of a topic accept.
 const schemathesisConfig = `
 parameters = { "query.wait" = "10ms" }
 [checks.positive_data_acceptance]
-expected-statuses = ["2xx", "401", "404", "409", "413", "422", "503", "504"]
-[checks.negative_data_rejection]
-expected-statuses = ["400", "401", "403", "404", "405", "409", "413", "415", "422", "5xx"]
+expected-statuses = ["2xx", "404", "409", "422", "503", "504"]
 [checks.not_a_server_error]
 expected-statuses = ["2xx", "3xx", "4xx", "503", "504"] # an election on a busy machine
 [[operations]]
-include-path-regex = "^/v1/cluster/(add|remove|transfer)$"
-enabled = false
+include-path-regex = "^/v1/users"
+checks.positive_data_acceptance.expected-statuses = ["2xx", "401", "404", "409", "422", "503", "504"] # only a key can add the first user
+[[operations]]
+include-path-regex = "^/v1/(partitions|topic-changes)$" # the longest lists get 413, whether they are valid or not
+checks.positive_data_acceptance.expected-statuses = ["2xx", "404", "409", "413", "422", "503", "504"]
+checks.negative_data_rejection.expected-statuses = ["400", "404", "405", "409", "413", "415", "422", "503", "504"]
 [[operations]]
 include-operation-id = "topic.trim"
 checks.ensure_resource_availability.enabled = false # the topic exists, but not the partition
@@ -91,7 +92,13 @@ func TestOpenAPI(t *testing.T) {
 	sh.env = []string{fmt.Sprint("ZUE_NODES=127.0.0.1:", port)}
 	sh.run(0, `printf 'a\n\377\n' | zue-client produce default; zue-client group reset billing default --to earliest --create`)
 	require.NoError(t, os.WriteFile(filepath.Join(sh.dir, "schemathesis.toml"), []byte(schemathesisConfig), 0o600))
-	t.Log(sh.run(0, fmt.Sprintf("schemathesis run http://127.0.0.1:%d/v1/openapi.json --no-color --request-timeout 100 %s", port+1, *schemathesis)))
+	run := func(selection string) {
+		command := fmt.Sprintf("schemathesis run http://127.0.0.1:%d/v1/openapi.json --no-color --request-timeout 100 %s %s", port+1, *schemathesis, selection)
+		t.Log(sh.run(0, command+" >report || code=$?; cut -c -1000 report; exit ${code:-0}")) // testify shows no message that has a very long line
+	}
+	run("--exclude-path-regex '^/v1/cluster/(add|remove|transfer)$'")
+	// These come last, because they may take the cluster apart. "add" is left out, because the nodes would connect to random hosts.
+	run("--include-path-regex '^/v1/cluster/(remove|transfer)$'")
 }
 
 var schemathesis = flag.String("schemathesis", "--seed 1 --max-examples 20", "arguments of schemathesis in TestOpenAPI")
