@@ -1,6 +1,7 @@
 package upload
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -115,7 +116,8 @@ func (u *Uploader) checkClaims(ctx context.Context, t tenure) error {
 	if planted.Bug("bucket checked only at the election") {
 		return nil
 	}
-	if err := l.err(); err != nil {
+	// The caller's work may have begun before a conflict was committed, and an operator may have deleted the unknown claims since.
+	if err := cmp.Or(l.err(), conflictErrors[u.bucketState().Conflict]); err != nil {
 		u.suspend(t.term)
 		return err
 	}

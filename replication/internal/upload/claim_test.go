@@ -2,11 +2,13 @@ package upload
 
 import (
 	"maps"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/repository"
 )
@@ -166,6 +168,36 @@ func TestConflictOutlastsItsEvidence(t *testing.T) {
 	s.bucket.objects = before
 	s.restart()
 	s.requireRefusal(ErrConflict)
+}
+
+// While a listing is slow, the leader commits a conflict, and an operator deletes the other server's claim. The work that has waited for the
+// listing must not continue.
+func TestConflictDuringMaintenance(t *testing.T) {
+	s := startTiered(t)
+	clone := s.clone()
+	s.tierRecord()
+	s.trimAll()
+	var atConflict map[string]storedObject
+	s.bucket.before = func(request string) error {
+		if !strings.HasPrefix(request, "list damaged") {
+			return nil
+		}
+		s.bucket.before = nil
+		withoutClone := maps.Clone(s.bucket.objects)
+		clone.settle()
+		for range 3 { // Ship checks the claims from time to time, and then commits the conflict
+			s.clock.elapsed += checkIntervals * s.o.Interval
+			s.Ship(t.Context(), false)
+		}
+		require.Equal(t, catalog.Contested, s.bucketState().Conflict)
+		s.bucket.objects = withoutClone
+		atConflict = s.bucket.data()
+		return nil
+	}
+	s.clock.elapsed += 2 * s.o.Keep // so that a base backup is due
+	s.settle()
+	require.NotNil(t, atConflict)
+	require.Equal(t, slices.Sorted(maps.Keys(atConflict)), slices.Sorted(maps.Keys(s.bucket.data())))
 }
 
 // A disk is rolled back while the bucket is down. When the bucket returns, the log has cleaned the entry at which the bucket ends.
