@@ -687,9 +687,19 @@ func (n *Node) Partitions() partition.Reader {
 // Barrier returns an up-to-date end offset: all records that were acknowledged to any client before the call are below
 // it. The error is the context's, ErrStopped, or one of the core's, such as core.ErrNoLeader.
 func (n *Node) Barrier(ctx context.Context) (uint64, error) {
+	return n.barrier(ctx, (*core.Core).Barrier)
+}
+
+// Drain is like [Node.Barrier], but on the leader it also waits for the entries of appends that have timed out: see [core.Core.Drain].
+func (n *Node) Drain(ctx context.Context) error {
+	_, err := n.barrier(ctx, (*core.Core).Drain)
+	return err
+}
+
+func (n *Node) barrier(ctx context.Context, start func(*core.Core, *core.Barrier)) (uint64, error) {
 	answer := make(chan result[uint64], 1)
 	b := &core.Barrier{Tag: func(b *core.Barrier) { answer <- result[uint64]{b.End, b.Err} }}
-	return await(ctx, n, answer, func(c *core.Core) { c.Barrier(b) })
+	return await(ctx, n, answer, func(c *core.Core) { start(c, b) })
 }
 
 // Status returns the status of the node.

@@ -107,6 +107,14 @@ func (c *Core) Barrier(b *Barrier) {
 	c.requestReadIndex(b)
 }
 
+// Drain starts a barrier that also waits until all entries that this leader has proposed to raft are committed. If the node still
+// leads in the same term then, each append that had failed before the call is visible, or never will be.
+func (c *Core) Drain(b *Barrier) {
+	c.processReady() // so that the tail has all proposed entries
+	b.after = c.tail.last.Index
+	c.Barrier(b)
+}
+
 // requestReadIndex asks raft for the commit index of the current leader. Request and answer may get lost.
 func (c *Core) requestReadIndex(b *Barrier) {
 	if c.rn == nil || !c.mayAnswerReadIndex() || c.leader == 0 { // without a leader, raft would drop the request
@@ -149,9 +157,7 @@ func (c *Core) refuse(r refusal) {
 		c.confirmRefusal(&r)
 		return
 	}
-	b := &Barrier{Tag: &r}
-	c.Barrier(b)
-	b.after = c.tail.last.Index // Barrier has processed all proposed entries
+	c.Drain(&Barrier{Tag: &r})
 }
 
 // completeRefused completes the refused appends whose barrier is complete.

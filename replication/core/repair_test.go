@@ -374,3 +374,24 @@ func TestNodeStopsWhenIdleLogFails(t *testing.T) {
 	led.core.Tick()
 	require.ErrorIs(t, led.core.Err(), storage.ErrFailed)
 }
+
+// The entry of an append that has timed out can still be committed. An ordinary barrier does not wait for it, but Drain does.
+func TestDrainWaitsForATimedOutAppend(t *testing.T) {
+	s := startThree(t)
+	leader, late := s.nodes[0], values("late")
+	s.intercept = func(m *core.Message) bool { return m.Kind == core.KindRaft && len(m.Raft.Entries) > 0 }
+	leader.core.Append(late)
+	s.tick(nil, 31)
+	require.ErrorIs(t, late.Err, core.ErrReplicationTimeout)
+
+	s.out.Reset()
+	leader.core.Barrier(&core.Barrier{})
+	leader.core.Drain(&core.Barrier{})
+	s.tick(nil, 3)
+	require.Equal(t, "1: barrier: end 0, <nil>\n", s.out.String())
+
+	s.out.Reset()
+	s.intercept = nil
+	s.tick(nil, 3)
+	require.Equal(t, "1: barrier: end 1, <nil>\n", s.out.String())
+}

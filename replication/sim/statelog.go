@@ -49,17 +49,11 @@ func (n stateNode) Term() uint64 {
 
 func (n stateNode) Refusal() error { return n.core.Refusal() }
 
-func (n stateNode) End() uint64 {
-	topic, exists := n.core.Catalog().Lookup(offsetsTopic)
-	if !exists {
-		return 0
-	}
-	u, _ := n.core.Catalog().Usage(topic.Partitions[0])
-	return u.End
-}
+func (n stateNode) Barrier(done func(error)) { n.core.Barrier(n.newBarrier(done)) }
+func (n stateNode) Drain(done func(error))   { n.core.Drain(n.newBarrier(done)) }
 
-func (n stateNode) Barrier(done func(error)) {
-	n.core.Barrier(&core.Barrier{Tag: func(b *core.Barrier) { n.resume(func() { done(b.Err) }) }})
+func (n stateNode) newBarrier(done func(error)) *core.Barrier {
+	return &core.Barrier{Tag: func(b *core.Barrier) { n.resume(func() { done(b.Err) }) }}
 }
 
 // Read reads in several steps, between which the cleaner may compact the topic.

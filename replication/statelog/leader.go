@@ -19,8 +19,8 @@ import (
 var (
 	// errDropped fails the changes of a machine that was dropped while they were in flight.
 	errDropped = fmt.Errorf("%w: the state must be loaded again", core.ErrQuorumFailed)
-	// errInDoubt refuses changes until a machine's first append has shown that it has all records.
-	errInDoubt = fmt.Errorf("%w: earlier changes may still be committed", core.ErrOverloaded)
+	// errInFlight refuses a load that could miss records of the former machine.
+	errInFlight = fmt.Errorf("%w: earlier changes may still be committed", core.ErrOverloaded)
 )
 
 // Machine is state and its rules. It has no goroutines, timers, clock or locks: its methods are called one at a time.
@@ -92,10 +92,10 @@ type Node interface {
 	Term() uint64
 	// Refusal returns the error with which an append would fail now, if that is known.
 	Refusal() error
-	// End returns the committed end offset of the topic, or 0 if it is not known.
-	End() uint64
 	// Barrier calls done when the node has all records that were committed before.
 	Barrier(done func(error))
+	// Drain is like Barrier, but also waits until each append that has failed is committed, or never will be.
+	Drain(done func(error))
 	// Read passes all records of the topic to apply, and then its end offset to done. A missing topic is empty.
 	Read(apply func(*storage.Record) error, done func(end uint64, err error))
 	// Append appends the records of a change, unless the term has ended or the topic has another end. Appends keep their order.
@@ -107,21 +107,19 @@ type Node interface {
 type Leader[M Machine] struct {
 	node       Node
 	newMachine func() M
+	inFlight   atomic.Int64 // number of appends without an outcome
 
 	mu      sync.Mutex
 	current *instance[M]  // use loaded to get it
 	loading []func(error) // callers that wait for the load
-	inDoubt bool          // appends of an earlier machine may get into the log after the load of the current one
 }
 
 // instance is a loaded machine.
 type instance[M Machine] struct {
 	machine M
 	term    uint64
-	end     atomic.Uint64           // of the topic, after all changes
-	inDoubt bool                    // as in Leader, at the load
-	first   atomic.Pointer[outcome] // of the first append, or nil
-	last    *outcome                // of the last append
+	end     uint64   // of the topic, after all changes
+	last    *outcome // of the last append
 	dropped atomic.Bool
 }
 
@@ -136,25 +134,20 @@ func (l *Leader[M]) loaded() *instance[M] {
 		i.dropped.Store(true)
 		i.machine.Close()
 		l.current = nil
-		if i.first.Load() != nil {
-			l.inDoubt = !i.last.succeeded()
-		}
 	}
 	return l.current
 }
 
-// valid reports whether a machine's term still lasts, none of its appends has failed, and it has missed no append of a former machine.
+// valid reports whether a machine's term still lasts, and none of its appends has failed.
 func (l *Leader[M]) valid(i *instance[M]) bool {
-	if i.inDoubt && l.node.End() > i.end.Load() {
-		return false
-	}
 	if planted.Bug("machine of an old term") {
 		return !i.dropped.Load()
 	}
 	return !i.dropped.Load() && l.node.Term() == i.term
 }
 
-// Load loads a machine unless there is one, and then calls done, for which the rules of [Change.Answers] apply.
+// Load loads a machine unless there is one, and then calls done, for which the rules of [Change.Answers] apply. It fails with
+// [core.ErrOverloaded] while appends of the former machine are in flight.
 func (l *Leader[M]) Load(done func(error)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -167,6 +160,10 @@ func (l *Leader[M]) Load(done func(error)) {
 		done(core.ErrNotLeader)
 		return
 	}
+	if l.inFlight.Load() > 0 {
+		done(errInFlight)
+		return
+	}
 	l.loading = append(l.loading, done)
 	if len(l.loading) > 1 {
 		return // the load has begun
@@ -175,7 +172,7 @@ func (l *Leader[M]) Load(done func(error)) {
 		l.read(term, nil)
 		return
 	}
-	l.node.Barrier(func(err error) { l.read(term, err) })
+	l.node.Drain(func(err error) { l.read(term, err) })
 }
 
 // read reads the topic into a new machine, unless the barrier has failed. If the term ends in the meantime, the machine may
@@ -187,9 +184,7 @@ func (l *Leader[M]) read(term uint64, barrier error) {
 	}
 	m := l.newMachine()
 	l.node.Read(m.Apply, func(end uint64, err error) {
-		i := &instance[M]{machine: m, term: term, last: &outcome{known: true}}
-		i.end.Store(end)
-		l.finishLoad(i, err)
+		l.finishLoad(&instance[M]{machine: m, term: term, end: end, last: &outcome{known: true}}, err)
 	})
 }
 
@@ -197,7 +192,7 @@ func (l *Leader[M]) finishLoad(i *instance[M], err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err == nil {
-		l.current, i.inDoubt = i, l.inDoubt
+		l.current = i
 		l.submit(i, i.machine.Tick(l.node.Now()))
 	}
 	for _, done := range l.loading {
@@ -242,9 +237,6 @@ func (l *Leader[M]) write(decide func(m M, now time.Time) Change, ignored error)
 		if err := l.node.Refusal(); err != nil && !errors.Is(err, ignored) {
 			return err
 		}
-		if first := l.current.first.Load(); l.inDoubt && first != nil && !first.succeeded() {
-			return errInDoubt
-		}
 		l.submit(l.current, decide(m, now))
 		return nil
 	})
@@ -257,22 +249,24 @@ func (l *Leader[M]) submit(i *instance[M], c Change) {
 		return
 	}
 	o := &outcome{waiting: c.Answers}
-	i.first.CompareAndSwap(nil, o)
 	i.last = o
+	l.inFlight.Add(1)
 	done := func(err error) {
-		// If an earlier append has timed out, this one can still succeed, but the next machine may lack both.
+		// If an earlier append has timed out, this one can still succeed, but a dropped machine gives no answers.
 		if i.dropped.Load() {
 			err = errDropped
 		}
 		if err != nil {
 			i.dropped.Store(true)
 		}
+		l.inFlight.Add(-1)
 		o.set(err)
 	}
-	end := i.end.Load()
+	end := i.end
 	for _, records := range [][]storage.Record{c.Records, c.Control} {
 		for k := range records {
-			records[k].Offset = i.end.Add(1) - 1
+			records[k].Offset = i.end
+			i.end++
 			if err := i.machine.Apply(&records[k]); err != nil {
 				done(err)
 				return
@@ -287,17 +281,13 @@ func (l *Leader[M]) confirm(i *instance[M], answers []func(error)) {
 	if len(answers) == 0 {
 		return
 	}
-	last, unproven := i.last, i.inDoubt && i.first.Load() == nil
+	last := i.last
 	if planted.Bug("read before commit") {
 		last = &outcome{known: true}
 	}
 	confirmed := func(err error) {
 		if !l.valid(i) {
 			err = errDropped
-		}
-		// A first append since the read has raised i.end, so valid may overlook a missed append. But then that first append fails.
-		if unproven {
-			last = cmp.Or(i.first.Load(), last)
 		}
 		for _, answer := range answers {
 			last.await(func(failed error) { answer(cmp.Or(err, failed)) })
@@ -325,12 +315,6 @@ func (o *outcome) set(err error) {
 		answer(err)
 	}
 	o.known, o.err, o.waiting = true, err, nil
-}
-
-func (o *outcome) succeeded() bool {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.known && o.err == nil
 }
 
 // await calls answer when the result is known.

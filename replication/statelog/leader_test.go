@@ -31,18 +31,19 @@ type manualNode struct {
 	term, end         uint64
 	refusal           error
 	barriers, appends []func(error)
+	drained           func(error)
 	read              func()
 	ends              []uint64 // that the appends have required
 }
 
 func (n *manualNode) Now() time.Time           { return time.Time{} }
 func (n *manualNode) Term() uint64             { return n.term }
-func (n *manualNode) End() uint64              { return n.end }
 func (n *manualNode) Refusal() error           { return n.refusal }
+func (n *manualNode) Drain(done func(error))   { n.drained = done }
 func (n *manualNode) Barrier(done func(error)) { n.barriers = append(n.barriers, done) }
 
 func (n *manualNode) Read(_ func(*storage.Record) error, done func(uint64, error)) {
-	n.read = func() { done(0, nil) }
+	n.read = func() { done(n.end, nil) }
 }
 
 func (n *manualNode) Append(_, end uint64, _ Change, done func(error)) {
@@ -61,21 +62,19 @@ func answer() (*error, func(error)) {
 func load(t *testing.T) (*manualNode, *counter) {
 	n, m := &manualNode{term: 1}, &counter{}
 	n.Leader = NewLeader(n, func() *counter { return m })
-	loaded, done := answer()
-	n.Load(done)
-	require.Nil(t, n.read, "before the barrier")
-	n.barriers[0](nil)
-	n.barriers = nil
-	n.read()
-	require.NoError(t, *loaded)
+	n.reload(t)
 	return n, m
 }
 
 // reload loads the next machine.
-func (n *manualNode) reload() {
-	n.Load(func(error) {})
-	n.barriers[len(n.barriers)-1](nil)
+func (n *manualNode) reload(t *testing.T) {
+	n.read, n.drained = nil, nil
+	loaded, done := answer()
+	n.Load(done)
+	require.Nil(t, n.read, "before the log is drained")
+	n.drained(nil)
 	n.read()
+	require.NoError(t, *loaded)
 }
 
 func (n *manualNode) write(t *testing.T) *error {
@@ -104,7 +103,7 @@ func TestChangesPipeline(t *testing.T) {
 	require.Equal(t, []error{nil, nil}, []error{*second, *read})
 }
 
-// After a timeout, a later append can succeed, but the next machine may have been loaded without it.
+// After a timeout, a later append can succeed, but its machine was dropped.
 func TestFailedAppendFailsLaterChanges(t *testing.T) {
 	n, m := load(t)
 	first, second, read := n.write(t), n.write(t), n.look(t)
@@ -136,71 +135,47 @@ func TestKnownRefusalKeepsTheMachine(t *testing.T) {
 	require.False(t, m.closed)
 }
 
-// The appends of a dropped machine may still get into the log. Then the first append of the next machine fails, but a later
-// one could require just the end that the log has by then. Seed 1226447700 of the simulator has found this.
-func TestOneAppendInFlightAfterFailure(t *testing.T) {
-	n, _ := load(t)
-	n.write(t)
-	n.appends[0](core.ErrReplicationTimeout)
-	n.reload()
-	n.write(t)
-	require.ErrorIs(t, n.Write((*counter).Tick), core.ErrOverloaded)
+// An append can outlast its machine. A machine that was loaded without it would, for example, deliver a record that the append locks.
+func TestNoLoadWhileAppendsAreInFlight(t *testing.T) {
+	for name, drop := range map[string]func(*manualNode){
+		"a later append is refused first": func(n *manualNode) { n.appends[1](core.ErrDiskFull) },
+		"a single server grows": func(n *manualNode) {
+			n.term++
+			n.appends[1](core.ErrNotLeader)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			n, _ := load(t)
+			n.write(t)
+			n.write(t)
+			drop(n)
+			loaded, done := answer()
+			n.Load(done)
+			require.ErrorIs(t, *loaded, core.ErrOverloaded)
 
-	n.appends[1](storage.ErrNotAtEnd)
-	n.reload()
-	n.term++ // a machine without appends proves nothing
-	n.reload()
-	n.write(t)
-	require.ErrorIs(t, n.Write((*counter).Tick), core.ErrOverloaded)
-	n.appends[2](nil)
-	n.write(t)
-	n.write(t)
-
-	n.appends[3](nil)
-	n.appends[4](nil)
-	n.term++
-	n.reload()
-	n.write(t)
-	n.write(t)
+			n.appends[0](nil)
+			n.end = 2
+			n.reload(t)
+			n.write(t)
+			n.write(t)
+			require.Equal(t, []uint64{2, 4}, n.ends[2:])
+		})
+	}
 }
 
-// If the late append begins a transaction, a machine that stayed would never abort it, and would refuse its commit.
-func TestLateAppendDropsAnIdleMachine(t *testing.T) {
+// An append that has timed out may be committed later. If it begins a transaction, a machine without it would never abort that.
+func TestNoLoadUntilTheLogIsDrained(t *testing.T) {
 	n, _ := load(t)
 	n.write(t)
 	n.appends[0](core.ErrReplicationTimeout)
-	n.reload()
-	read := n.look(t)
-	n.end = 2
-	n.barriers[1](nil)
-	require.Equal(t, errDropped, *read)
+	loaded, done := answer()
+	n.Load(done)
+	n.drained(core.ErrNoLeader)
+	require.ErrorIs(t, *loaded, core.ErrNoLeader)
 	require.ErrorIs(t, n.Write((*counter).Tick), core.ErrNotLeader)
-}
 
-// The machine's own append in flight can make it expect just the end that a late append has caused. Seed 1229702226 has found this.
-func TestReadWaitsForTheAppendThatEndsTheDoubt(t *testing.T) {
-	n, _ := load(t)
-	n.write(t)
-	n.appends[0](core.ErrReplicationTimeout)
-	n.reload()
-	read := n.look(t)
-	n.write(t)
 	n.end = 2
-	n.barriers[1](nil)
-	n.appends[1](storage.ErrNotAtEnd)
-	require.ErrorIs(t, *read, storage.ErrNotAtEnd)
-}
-
-// A single server that grows into a cluster leads again at once, so an append from its last term can be committed after the next machine
-// was loaded. That machine must not respond without the append. (Found by the simulator, seed 1229004008.)
-func TestAppendCommittedInTheNextTerm(t *testing.T) {
-	n, _ := load(t)
+	n.reload(t)
 	n.write(t)
-	n.term++
-	n.reload()
-	read := n.look(t)
-	n.end = 2
-	n.appends[0](nil)
-	n.barriers[1](nil)
-	require.Equal(t, errDropped, *read)
+	require.Equal(t, []uint64{0, 2}, n.ends)
 }

@@ -33,7 +33,7 @@ type Runner[M Machine] struct {
 // StartRunner starts a runner for a topic, which the first write creates, and which nothing else may change. The topic must be
 // one of [core.Config.ReservedTopics]. Ticks, loads and barriers end with ctx. The caller must call Wait.
 func StartRunner[M Machine](ctx context.Context, node *replication.Node, topic string, newMachine func() M, logger *slog.Logger) *Runner[M] {
-	n := &topicNode{Node: node, ctx: ctx, topic: topic, versions: NewFollower(node, topic, nil), logger: logger, freed: make(chan struct{}, 1)}
+	n := &topicNode{Node: node, ctx: ctx, topic: topic, logger: logger, freed: make(chan struct{}, 1)}
 	r := &Runner[M]{leader: NewLeader(n, newMachine), node: n}
 	n.tasks.Go(r.tick)
 	return r
@@ -147,7 +147,6 @@ type topicNode struct {
 	*replication.Node
 	ctx      context.Context
 	topic    string
-	versions *Follower // only for its method Version
 	logger   *slog.Logger
 	tasks    sync.WaitGroup
 	inFlight atomic.Int64  // bytes
@@ -156,17 +155,14 @@ type topicNode struct {
 
 func (n *topicNode) Now() time.Time { return time.Now() }
 
-func (n *topicNode) End() uint64 {
-	version, _ := n.versions.Version() // it is at most 1 after an error
-	return max(version, 1) - 1
-}
-
 func (n *topicNode) Barrier(done func(error)) {
 	n.tasks.Go(func() {
 		_, err := n.Node.Barrier(n.ctx)
 		done(err)
 	})
 }
+
+func (n *topicNode) Drain(done func(error)) { n.tasks.Go(func() { done(n.Node.Drain(n.ctx)) }) }
 
 func (n *topicNode) Read(apply func(*storage.Record) error, done func(end uint64, err error)) {
 	n.tasks.Go(func() {
