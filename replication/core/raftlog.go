@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"sort"
 
 	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
@@ -228,16 +229,17 @@ func (r *raftLog) confAt(index uint64) *pb.ConfState {
 // ones. After a restart, the node does not know the dropped memberships. If the log then begins at the place of one of
 // them, the node can send no snapshots, and new nodes cannot join until retention moves the beginning further.
 func boundConfs(s state) []confAt {
-	for len(s.confs) > 3 && len(s.encode()) > storage.MaxStateBytes-stateReserve {
-		confs := slices.Clone(s.confs)
-		if len(confs[1].conf.GetVoters()) == 0 {
-			confs = slices.Delete(confs, 2, 3)
-		} else {
-			confs[1].conf = pb.EnsureConfState(nil)
-		}
+	fits := func(confs []confAt) bool {
 		s.confs = confs
+		return len(s.encode()) <= storage.MaxStateBytes-stateReserve
 	}
-	return s.confs
+	all := s.confs
+	if len(all) <= 3 || fits(all) {
+		return all
+	}
+	head, rest := []confAt{all[0], {index: all[1].index, conf: pb.EnsureConfState(nil)}}, all[2:]
+	dropped := sort.Search(len(rest)-1, func(n int) bool { return fits(slices.Concat(head, rest[n:])) })
+	return slices.Concat(head, rest[dropped:])
 }
 
 // stateReserve is the number of bytes that boundConfs leaves free for other fields of the state.

@@ -7,6 +7,7 @@ import (
 	"hash/crc32"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -86,6 +87,9 @@ func TestStateIsBounded(t *testing.T) {
 	require.Equal(t, first.conf, r.confAt(9))
 	require.Empty(t, r.confAt(500).GetVoters())
 	require.Equal(t, newest.conf, r.confAt(5000))
+	require.Equal(t, s.confs, boundConfs(s))
+	s.confs = append(s.confs, newest)
+	require.Equal(t, slices.Concat(s.confs[:2], s.confs[3:]), boundConfs(s), "one more displaces only the oldest")
 	few := someState()
 	require.Equal(t, few.confs, boundConfs(few))
 }
