@@ -103,8 +103,10 @@ bazel_test() {
         --run_under=//tests/harness:timed --test_env=GO_TEST_WRAP_TESTV=1 //...
 }
 
-# Prints the path of the log of each test in //....
-test_logs() { query 'tests(//...) - attr(tags, manual, //...)' | sed 's|^/|bazel-testlogs|; s|:|/|; s|$|/test.log|'; }
+# Prints the path of the log of each test in //..., or of each of its shards.
+test_logs() {
+    query 'tests(//...) - attr(tags, manual, //...)' | sed 's|^/|bazel-testlogs|; s|:|/|' | xargs -I{} find {} -name test.log
+}
 
 # tests/harness/timed.sh writes the times. A cached result has the times of its original run.
 print_target_times() {
