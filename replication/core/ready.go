@@ -326,7 +326,8 @@ func (c *Core) apply(m *pb.Message) {
 	}
 }
 
-// makeVisible makes the entries up to index visible to readers. If damage or a lack of descriptors prevents that, the next tick tries again.
+// makeVisible makes the entries up to index visible to readers. If damage or a lack of descriptors prevents that, the next tick tries again,
+// or the next write on a solo node.
 func (c *Core) makeVisible(index uint64) {
 	if c.membership.unsaved > 0 || index <= c.visible {
 		return

@@ -91,6 +91,7 @@ func (c *Core) writtenSolo(w *Write, err error) {
 	_, end := w.Span()
 	if err == nil {
 		c.makeVisible(end)
+		end = min(end, c.visible) // it lags only if the next write is on the disk, which will complete the rest
 	} else {
 		err = cmp.Or(c.solo.writeError, err)
 		c.solo.writeError = err

@@ -321,3 +321,30 @@ func TestSoloBarrierAfterRestart(t *testing.T) {
 	require.NoError(t, b.Err)
 	require.EqualValues(t, 1, b.End, "the barrier misses an acknowledged record")
 }
+
+// If a later write is already on the disk, the log must read a header to show an entry to readers, and that can fail.
+func TestSoloAcknowledgesOnlyVisibleRecords(t *testing.T) {
+	s, n := newSolo(t)
+	n.boot()
+	s.settle()
+	first, second := values("first"), values("second")
+	var writes []*core.Write
+	for _, a := range []*core.Append{first, second} {
+		n.core.Append(a)
+		writes = append(writes, n.core.Ready().Writes...)
+	}
+	require.Len(t, writes, 2)
+	for _, w := range writes {
+		require.NoError(t, w.Do(n.log))
+	}
+	n.corrupt(first.Index, true)
+
+	n.core.Written(writes[0], nil)
+	require.Zero(t, n.log.EndOffset())
+	require.Empty(t, n.core.Ready().Appends)
+
+	n.core.Written(writes[1], nil)
+	require.EqualValues(t, 2, n.log.EndOffset())
+	require.Equal(t, []*core.Append{first, second}, n.core.Ready().Appends)
+	require.NoError(t, first.Err)
+}
