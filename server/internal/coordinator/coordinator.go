@@ -140,18 +140,25 @@ func (c *Coordinator) write(
 	return refused
 }
 
-// peek returns what look says about the machine, whose state may be out of date. Without a machine, it returns the zero value.
-func peek[T any](c *Coordinator, look func(*txn.Machine, time.Time) T) (value T) {
-	_ = c.runner.Peek(func(m *txn.Machine, now time.Time) error {
+// consult returns what look says about the machine, whose state may be out of date. Without a machine, it returns the runner's error.
+func consult[T any](c *Coordinator, look func(*txn.Machine, time.Time) T) (value T, err error) {
+	err = c.runner.Peek(func(m *txn.Machine, now time.Time) error {
 		value = look(m, now)
 		return nil
 	})
+	return value, err
+}
+
+// peek is like consult, but returns the zero value without a machine. The caller must not rely on its next read or write to fail
+// then, because that may load a new machine.
+func peek[T any](c *Coordinator, look func(*txn.Machine, time.Time) T) T {
+	value, _ := consult(c, look)
 	return value
 }
 
 // measure is like peek, but loads the machine first. A request uses it to pay for its answer.
 func (c *Coordinator) measure(size func(*txn.Machine) int) int {
-	_ = c.runner.Load(c.limits.Stopping) // the request's read gets the error, too
+	_ = c.runner.Load(c.limits.Stopping) // the request's read tries again
 	return peek(c, func(m *txn.Machine, _ time.Time) int { return size(m) })
 }
 

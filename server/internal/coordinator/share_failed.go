@@ -79,7 +79,10 @@ func (c *Coordinator) failedQueues(caller *broker.Caller, right api.Right, query
 	if err := caller.Meter.Take(ranges * rangeMemory); err != nil {
 		return nil, result, err
 	}
-	queues, hidden := c.namedQueues(caller, query.Group)
+	queues, hidden, err := c.namedQueues(caller, query.Group)
+	if err != nil {
+		return nil, result, err
+	}
 	if hidden > 0 && query.Topic == "" && right != api.RightDescribe {
 		return nil, result, fault.New(fault.TopicForbidden, "the group also reads topics that the user may not read: name a topic")
 	}

@@ -288,7 +288,11 @@ func (f *shareFetch) startQueues(missing []int, settings *share.Settings) error 
 		p, bounds := f.readable[i], &f.bounds[i]
 		if topic.Name != p.Ref.Topic() {
 			topic, p.Err = f.caller.Topic(p.Ref.Topic())
-			width = peek(c, func(m *txn.Machine, _ time.Time) int32 { return m.Shares.Width(f.Group, topic.Partitions) })
+			var err error
+			width, err = consult(c, func(m *txn.Machine, _ time.Time) int32 { return m.Shares.Width(f.Group, topic.Partitions) })
+			if err != nil {
+				return c.broker.Fault(err)
+			}
 		}
 		offset := bounds.Until(settings)
 		switch {

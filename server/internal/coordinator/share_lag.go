@@ -23,7 +23,7 @@ type QueueState struct {
 
 // queueProgress returns the progress of a share group, without ages.
 func (c *Coordinator) queueProgress(caller *broker.Caller, group string) (g progress) {
-	queues, hidden := c.namedQueues(caller, group)
+	queues, hidden, _ := c.namedQueues(caller, group) // confirmedProgress notices a missing machine
 	committed := peek(c, func(m *txn.Machine, _ time.Time) bool {
 		g.members = m.Size(group).Members
 		c.measureQueues(m, group, queues)

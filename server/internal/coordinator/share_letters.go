@@ -113,9 +113,12 @@ func (c *Coordinator) bury(group string, retry bool) error {
 // composeLetters returns the letters for up to MaxQueues dead offsets, with at most room bytes. It leaves out each letter that cannot be
 // written, and returns the first reason.
 func (c *Coordinator) composeLetters(group string, dead []share.DeadLetter, room int) (all []share.Letters, refused error) {
-	settings := peek(c, func(m *txn.Machine, _ time.Time) share.DeadLetterSettings {
+	settings, err := consult(c, func(m *txn.Machine, _ time.Time) share.DeadLetterSettings {
 		return m.Shares.Settings(group).DeadLetters
 	})
+	if err != nil {
+		return nil, err
+	}
 	if settings.Topic == "" {
 		return []share.Letters{{Of: dead[:min(len(dead), share.MaxQueues)]}}, nil
 	}

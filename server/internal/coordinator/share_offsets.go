@@ -87,15 +87,22 @@ func (c *Coordinator) AllQueues(caller *broker.Caller, group string) (queues []Q
 	if err := caller.Meter.Take(c.measure(func(m *txn.Machine) int { return m.Size(group).Offsets }) * answeredMemory); err != nil {
 		return nil, nil, err
 	}
-	queues, _ = c.namedQueues(caller, group)
+	queues, _, err = c.namedQueues(caller, group)
+	if err != nil {
+		return nil, cmp.Or(caller.CheckGroup(api.RightDescribe, group), c.fault(err)), nil
+	}
 	refused = c.Queues(caller, group, queues)
 	return slices.DeleteFunc(queues, func(q Queue) bool { return !q.Exists }), refused, nil
 }
 
 // namedQueues returns the resolved partitions of a group's queues, sorted by topic and partition. It counts the queues that the caller may not
-// describe as hidden.
-func (c *Coordinator) namedQueues(caller *broker.Caller, group string) (queues []Queue, hidden int) {
-	for _, number := range peek(c, func(m *txn.Machine, _ time.Time) []uint32 { return m.Shares.Partitions(group) }) {
+// describe as hidden. It fails without a machine.
+func (c *Coordinator) namedQueues(caller *broker.Caller, group string) (queues []Queue, hidden int, err error) {
+	numbers, err := consult(c, func(m *txn.Machine, _ time.Time) []uint32 { return m.Shares.Partitions(group) })
+	if err != nil {
+		return nil, 0, err
+	}
+	for _, number := range numbers {
 		topic, index, _ := caller.PartitionName(number)
 		ref := broker.Named(topic, index)
 		switch found, err := caller.Resolve(api.RightDescribe, &ref); {
@@ -106,7 +113,7 @@ func (c *Coordinator) namedQueues(caller *broker.Caller, group string) (queues [
 		}
 	}
 	slices.SortStableFunc(queues, func(a, b Queue) int { return cmp.Compare(a.Partition.Topic(), b.Partition.Topic()) })
-	return queues, hidden
+	return queues, hidden, nil
 }
 
 // MoveQueues makes a share group without members and locks continue at other offsets, and creates it if necessary. It needs the right
@@ -162,7 +169,10 @@ func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics [
 	if err := c.runner.Load(c.limits.Stopping); err != nil {
 		return c.fault(err)
 	}
-	queues := peek(c, func(m *txn.Machine, _ time.Time) []uint32 { return m.Shares.Partitions(group) })
+	queues, err := consult(c, func(m *txn.Machine, _ time.Time) []uint32 { return m.Shares.Partitions(group) })
+	if err != nil {
+		return c.fault(err)
+	}
 	removed := map[uint32]bool{}
 	for i := range topics {
 		r := &topics[i]

@@ -138,7 +138,11 @@ func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, e
 	if err = cmp.Or(err, caller.Meter.Take(len(t.Partitions)*sharePartitionMemory)); err != nil {
 		return got, err
 	}
-	if r.Existing && peek(c, func(m *txn.Machine, _ time.Time) bool { return !m.Shares.Reads(r.Group, t.Partitions) }) {
+	gone, err := consult(c, func(m *txn.Machine, _ time.Time) bool { return r.Existing && !m.Shares.Reads(r.Group, t.Partitions) })
+	if err != nil {
+		return got, c.broker.Fault(err)
+	}
+	if gone {
 		return got, fault.New(fault.UnknownGroup, "the share group was deleted, or has no position in topic %q, which may have been created again", r.Topic)
 	}
 	f := ShareFetch{

@@ -1,0 +1,26 @@
+package coordinator
+
+import (
+	"log/slog"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/server/internal/share"
+	"github.com/zue-log/zue/server/internal/txn"
+)
+
+// A machine can be dropped and loaded again between two steps of a request. A step in between must not take the state for empty.
+func TestMissingMachineIsNotAnEmptyState(t *testing.T) {
+	c := &Coordinator{runner: statelog.StartRunner[*txn.Machine](t.Context(), nil, "state", nil, slog.New(slog.DiscardHandler))}
+	t.Cleanup(c.runner.Wait)
+
+	letters, err := c.composeLetters("workers", make([]share.DeadLetter, 1), share.MaxBatchBytes)
+	require.Empty(t, letters, "the group may have a topic for dead letters")
+	require.ErrorIs(t, err, core.ErrNotLeader)
+
+	_, _, err = c.namedQueues(nil, "workers")
+	require.ErrorIs(t, err, core.ErrNotLeader)
+}
