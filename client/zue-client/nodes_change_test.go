@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"testing"
@@ -147,4 +148,27 @@ func TestAddRefusesWhileMemberWouldBootstrap(t *testing.T) {
 		require.Equal(t, exitOK, run("cluster", "add", "2", second).code)
 		require.NotContains(t, run("doctor").stdout, risk)
 	}
+}
+
+// Only the command can find out that a node runs although the leader cannot reach it.
+func TestReplaceRefusesANodeThatIsCutOff(t *testing.T) {
+	t.Parallel()
+	port, _ := startServer(t, "a")
+	o := zueserver.MemberOptions{Join: true, Self: 2, Dir: t.TempDir()}
+	second := member.Start(t, o)
+	cutOff := second.Addr().String()
+	require.Equal(t, exitOK, runCommand(t.Context(), nil, "cluster", "add", "--force", "--nodes", "127.0.0.1:"+port, "2", cutOff).code)
+	require.NoError(t, second.Stop(t.Context()))
+
+	o.SecretFile = filepath.Join(t.TempDir(), "secret") // which the leader does not have
+	require.NoError(t, os.WriteFile(o.SecretFile, []byte("secret"), 0o600))
+	l, err := net.Listen("tcp", cutOff)
+	require.NoError(t, err)
+	o.Listener = l.(zueserver.Listener)
+	member.Start(t, o)
+
+	fresh, _ := startNewNode(t, 2)
+	got := runCommand(t.Context(), nil, "cluster", "replace", "--nodes", "127.0.0.1:"+port, "2", fresh)
+	require.Equal(t, exitFailed, got.code)
+	require.Contains(t, got.stderr, "node 2 still runs at "+cutOff)
 }

@@ -117,6 +117,9 @@ func (a *app) join(ctx context.Context, s cli.Server, n newcomer, replace, force
 			reason = err.Error()
 		} else if sv.Leader != nil {
 			if address, _ := sv.Listed(n.node); address != n.address {
+				if objection := sv.AgainstAdding(request); objection != "" { // the leader sees only the nodes that it can ask
+					return errors.New(objection)
+				}
 				err := a.WithClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error { return c.AddNode(ctx, request) })
 				if err != nil {
 					return err
@@ -315,6 +318,9 @@ func (a *app) remove(ctx context.Context, s cli.Server, nodes []uint16) error {
 				return a.printRemoved(nodes, requested)
 			}
 			if len(left) > 0 && !sv.Leader.Cluster.Changing {
+				if objection := sv.AgainstRemoving(left); objection != "" && !requested { // the leader sees only the nodes that it can ask
+					return errors.New(objection)
+				}
 				err := a.WithClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error { return c.Remove(ctx, left...) })
 				if err != nil && !requested {
 					return err
