@@ -329,7 +329,7 @@ func TestGroupsWithFewRights(t *testing.T) {
 	joinGroup(t, port, "hidden", kgo.ServerSideBalancer(), kgo.SASL(scram.Auth{User: "root", Pass: password}.AsSha256Mechanism()))
 	require.Regexp(t, `\ng +classic +Empty +0 +0\nhidden +consumer +Stable +1 +\?\n`, run("", "group list --user ann").stdout)
 	got = run("", "group describe hidden --user ann")
-	require.Contains(t, got.stderr, "read a topic that the user may not describe")
+	require.Contains(t, got.stderr, "uses a topic that the user may not describe")
 	require.NotContains(t, got.stdout, "default")
 	require.Contains(t, run("", "group alter hidden consumer.session.timeout.ms=9s --user ann").stderr, "needs the right admin")
 }

@@ -67,6 +67,8 @@ type Group struct {
 	Offsets  []GroupOffset `json:"offsets" doc:"At most the 10,000 with the largest lag."`
 	History  []LagSample   `json:"history" doc:"The lag during the last hour, as far as this leader has seen it. Empty if offsets are hidden."`
 	Hidden   int           `json:"hidden_offsets" doc:"The number of offsets in topics that the user may not describe. The lag does not count them."`
+
+	Truncated bool `json:"truncated,omitempty" doc:"The group is so large that members, offsets, assigned partitions or subscribed topics are left out."`
 }
 
 // GroupMember describes a member of a group.

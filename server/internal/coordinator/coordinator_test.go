@@ -5,9 +5,12 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/share"
 	"github.com/zue-log/zue/server/internal/txn"
 )
@@ -23,4 +26,18 @@ func TestMissingMachineIsNotAnEmptyState(t *testing.T) {
 
 	_, _, err = c.namedQueues(nil, "workers")
 	require.ErrorIs(t, err, core.ErrNotLeader)
+}
+
+func TestTruncatedMembersAreReported(t *testing.T) {
+	for extra, want := range []bool{false, true} {
+		_, truncated := membersOf(nil, &groups.Description{Members: make([]groups.Member, api.MaxGroupMembers+extra)})
+		require.Equal(t, want, truncated, "members")
+
+		topic := kmsg.ConsumerMemberAssignmentTopic{Topic: "t", Partitions: make([]int32, api.MaxGroupOffsets+extra)}
+		assignment := kmsg.ConsumerMemberAssignment{Topics: []kmsg.ConsumerMemberAssignmentTopic{topic}}
+		_, truncated = membersOf(nil, &groups.Description{Type: "consumer", Members: []groups.Member{{Assignment: assignment.AppendTo(nil)}}})
+		require.Equal(t, want, truncated, "partitions")
+	}
+	_, truncated := subscriptionOf(nil, &groups.Member{Share: &share.Member{Topics: []string{"t"}}}, 0)
+	require.True(t, truncated, "topics")
 }

@@ -108,9 +108,10 @@ func (c *Coordinator) describeGroup(caller *broker.Caller, s api.GroupSelection)
 		return g, err
 	}
 	offsets := inTopic(seen.offsets, s.Topic)
+	members, truncated := membersOf(caller, &d)
 	g = api.Group{
-		Name: s.Group, Type: d.Kind.String(), State: string(d.State), Protocol: d.Protocol, Lag: totalLag(offsets), Members: membersOf(caller, &d),
-		Hidden: seen.hidden, History: []api.LagSample{}, Offsets: []api.GroupOffset{},
+		Name: s.Group, Type: d.Kind.String(), State: string(d.State), Protocol: d.Protocol, Lag: totalLag(offsets), Members: members,
+		Hidden: seen.hidden, History: []api.LagSample{}, Offsets: []api.GroupOffset{}, Truncated: truncated || len(offsets) > api.MaxGroupOffsets,
 	}
 	if g.Hidden == 0 {
 		g.History = c.history.of(s.Group)
@@ -165,7 +166,8 @@ func (c *Coordinator) inspect(caller *broker.Caller, name string) (d groups.Desc
 // offsetMemory is about the size of an offset, in bytes.
 const offsetMemory = 64
 
-func membersOf(caller *broker.Caller, d *groups.Description) []api.GroupMember {
+// membersOf describes the members of a group, and reports whether a limit has made it leave something out.
+func membersOf(caller *broker.Caller, d *groups.Description) (_ []api.GroupMember, truncated bool) {
 	members, assigned := []api.GroupMember{}, 0
 	shown := d.Members[:min(len(d.Members), api.MaxGroupMembers)]
 	for _, m := range shown {
@@ -195,12 +197,14 @@ func membersOf(caller *broker.Caller, d *groups.Description) []api.GroupMember {
 		if m.Consumer != nil && m.Consumer.Classic {
 			kind = groups.Classic
 		}
+		subscription, cut := subscriptionOf(caller, &m, api.MaxGroupOffsets/len(shown))
+		truncated = truncated || cut
 		members = append(members, api.GroupMember{
 			ID: m.ID, Instance: m.Instance, ClientID: m.ClientID, Host: strings.TrimPrefix(m.ClientHost, "/"), Type: kind.String(),
-			Assignment: all, Subscription: subscriptionOf(caller, &m, api.MaxGroupOffsets/len(shown)),
+			Assignment: all, Subscription: subscription,
 		})
 	}
-	return members
+	return members, truncated || len(shown) < len(d.Members) || assigned > api.MaxGroupOffsets
 }
 
 // sharedTopics returns the topics of a share group's member that the caller may describe. It adds their partitions to assigned, and
@@ -226,7 +230,7 @@ func sharedTopics(caller *broker.Caller, m *share.Member, assigned *int) []api.A
 }
 
 // subscriptionOf returns the subscription of a member, with at most maxTopics names. It returns nil in a classic group.
-func subscriptionOf(caller *broker.Caller, m *groups.Member, maxTopics int) *api.Subscription {
+func subscriptionOf(caller *broker.Caller, m *groups.Member, maxTopics int) (_ *api.Subscription, truncated bool) {
 	s := &api.Subscription{Topics: []string{}}
 	var names []string
 	switch c := m.Consumer; {
@@ -243,7 +247,7 @@ func subscriptionOf(caller *broker.Caller, m *groups.Member, maxTopics int) *api
 	case m.Share != nil:
 		names = m.Share.Topics
 	default:
-		return nil
+		return nil, false
 	}
 	for _, name := range names[:min(len(names), maxTopics)] {
 		if caller.May(api.RightDescribe, name) {
@@ -252,7 +256,7 @@ func subscriptionOf(caller *broker.Caller, m *groups.Member, maxTopics int) *api
 			s.Hidden = true
 		}
 	}
-	return s
+	return s, len(names) > maxTopics
 }
 
 // countWithout returns the number of partitions that are not among others, which are sorted.

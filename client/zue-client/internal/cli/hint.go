@@ -176,7 +176,7 @@ var codeHints = map[wire.Code]string{
 	wire.CodeForbidden:          HintRights,
 	wire.CodeUnknownUser:        HintRights,
 	wire.CodeIOError:            "check the server's log and disk",
-	wire.CodeInvalidMessage:     "client and server may have incompatible versions; \"zue-client status\" shows the server's",
+	wire.CodeInvalidMessage:     "check the arguments. Otherwise, client and server may have incompatible versions; \"zue-client status\" shows the server's",
 }
 
 // IsCode reports whether the server has refused a request with a code.

@@ -55,7 +55,7 @@ func (l *Login) kafkaDialer(timeout time.Duration) func(ctx context.Context, net
 	}
 }
 
-// DialKafka returns a Kafka client that has logged in. A user of Kafka's tools may have only the second mechanism.
+// dialKafka returns a Kafka client that has logged in. A user of Kafka's tools may have only the second mechanism.
 func (l *Login) dialKafka(ctx context.Context, o ...kgo.Opt) (c *kgo.Client, err error) {
 	user := scram.Auth{User: l.User, Pass: l.Password}
 	for _, mechanism := range []sasl.Mechanism{user.AsSha256Mechanism(), user.AsSha512Mechanism()} {

@@ -33,10 +33,11 @@ func (a *app) describeGroup(ctx context.Context, c *client.Client, args []string
 	}
 	readsHidden := func(m api.GroupMember) bool { return m.Subscription != nil && m.Subscription.Hidden }
 	if g.Hidden > 0 || slices.ContainsFunc(g.Members, readsHidden) {
-		a.Warn("the members of group %q read a topic that the user may not describe: %s", g.Name, cli.HintRights)
+		a.Warn("group %q uses a topic that the user may not describe: %s", g.Name, cli.HintRights)
 	}
-	if len(g.Members) == api.MaxGroupMembers || len(g.Offsets) == api.MaxGroupOffsets {
-		a.Warn("the server shows at most %d members, and the %d offsets with the largest lag", api.MaxGroupMembers, api.MaxGroupOffsets)
+	if g.Truncated {
+		a.Warn("the description is incomplete: the server shows at most %d members, and %d each of offsets, assigned partitions and subscribed topics",
+			api.MaxGroupMembers, api.MaxGroupOffsets)
 	}
 	var d groupDescription
 	if g.Type == api.ShareGroup {
@@ -60,7 +61,7 @@ type groupDescription struct {
 	items []any
 }
 
-// groupPartition is a partition in the output of describe. Committed, End and Lag are -1 if the group has committed no offset.
+// groupPartition is a partition in the output of describe. If the group has committed no offset, Committed and End are -1, and Lag is 0.
 type groupPartition struct {
 	Topic     string `json:"topic"`
 	Partition int32  `json:"partition"`
@@ -81,7 +82,7 @@ func partitionsOf(g *api.Group) []groupPartition {
 	for _, m := range g.Members {
 		for _, assigned := range m.Assignment {
 			for _, index := range assigned.Partitions {
-				all[key{assigned.Topic, index}] = groupPartition{assigned.Topic, index, -1, -1, -1, m.ClientID, hostOf(&m)}
+				all[key{assigned.Topic, index}] = groupPartition{assigned.Topic, index, -1, -1, 0, m.ClientID, hostOf(&m)}
 			}
 		}
 	}
@@ -102,6 +103,9 @@ func (d *groupDescription) addPartitions(g *api.Group) {
 	d.text.Add("topic\tpartition\tcommitted\tend\tlag\tmember")
 	for _, p := range partitionsOf(g) {
 		d.items = append(d.items, p)
+		if p.Committed < 0 {
+			p.Lag = -1 // the table shows a dash
+		}
 		d.text.Add("%s\t%d\t%s\t%s\t%s\t%s", cli.Printable(p.Topic), p.Partition,
 			offsetOrNone(p.Committed), offsetOrNone(p.End), offsetOrNone(p.Lag), cmp.Or(cli.Printable(p.Client+p.Host), "-"))
 	}

@@ -63,10 +63,11 @@ A job stays in the list until "group redrive" delivers it again, or "group forge
 
 func (a *app) listFailedJobs(ctx context.Context, c *client.Client, groups []string, topic string) error {
 	if len(groups) == 0 {
-		for g, err := range c.Groups(a.Limit(ctx), "") {
-			if err != nil {
-				return err
-			}
+		all, err := a.allGroups(ctx, c)
+		if err != nil {
+			return err
+		}
+		for _, g := range all {
 			if g.Type == api.ShareGroup {
 				groups = append(groups, g.Name)
 			}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -25,9 +26,12 @@ that are not done. Only the Kafka clients count as members.`,
 		Example: `  zue-client group list
   zue-client group describe billing`,
 	})
-	list := a.admin(&cobra.Command{
+	list := &cobra.Command{
 		Use: "list", Aliases: []string{"ls"}, Short: "List all groups with their lag", Example: "  zue-client group list", Args: cli.WantArgs(),
-	}, a.listGroups)
+		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, _ []string) error {
+			return a.withLeader(cmd.Context(), s, func(_ context.Context, c *client.Client) error { return a.listGroups(cmd.Context(), c) })
+		}),
+	}
 	describe := a.admin(&cobra.Command{
 		Use: "describe <group>", Short: "Show the offsets, the lag, the members and the settings of a group", Example: "  zue-client group describe billing",
 		Args: cli.WantArgs("group"), ValidArgsFunction: cli.Positions(a.GroupNames()),
@@ -73,14 +77,29 @@ type groupSummary struct {
 	Lag     *uint64 `json:"lag"`
 }
 
-func (a *app) listGroups(ctx context.Context, c *client.Client, _ []string) error {
+// allGroups returns the groups that the user may describe. Each page of the list gets its own timeout.
+func (a *app) allGroups(ctx context.Context, c *client.Client) (all []api.GroupSummary, _ error) {
+	paging, stop := cli.WithStallTimeout(ctx, a.Timeout)
+	defer stop()
+	for g, err := range c.Groups(paging, "") {
+		if err != nil {
+			return nil, err
+		}
+		paging.Progress()
+		all = append(all, g)
+	}
+	return all, nil
+}
+
+func (a *app) listGroups(ctx context.Context, c *client.Client) error {
+	all, err := a.allGroups(ctx, c)
+	if err != nil {
+		return err
+	}
 	var t cli.Table
 	var items []any
 	t.Add("group\ttype\tstate\tmembers\tlag")
-	for g, err := range c.Groups(ctx, "") {
-		if err != nil {
-			return err
-		}
+	for _, g := range all {
 		s := groupSummary{g.Name, g.Type, g.State, g.Members, &g.Lag}
 		lag := fmt.Sprint(g.Lag)
 		if g.Hidden > 0 {

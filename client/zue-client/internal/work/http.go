@@ -66,9 +66,9 @@ func (a *app) dialHTTP(ctx context.Context, network, address string) (net.Conn, 
 	return conn, nil
 }
 
-// httpCall is a request that is safe to repeat.
+// httpCall is a POST request that is safe to repeat.
 type httpCall struct {
-	method, path string
+	path         string
 	body, answer any           // JSON; each may be nil
 	wait         time.Duration // how long the server may hold the request
 	onFailure    func()        // is called after each attempt that may have had an effect, but has no result; may be nil
@@ -158,7 +158,7 @@ func (c *httpClient) newRequest(ctx context.Context, node string, call *httpCall
 	if login.TLS != nil {
 		scheme = "https://"
 	}
-	request, err := http.NewRequestWithContext(ctx, call.method, scheme+node+call.path, bytes.NewReader(call.encoded))
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost, scheme+node+call.path, bytes.NewReader(call.encoded))
 	if err != nil {
 		return nil, err
 	}

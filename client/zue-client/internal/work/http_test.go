@@ -49,7 +49,7 @@ func TestHTTPCallOutlastsANarrowLink(t *testing.T) {
 			return near, nil
 		}
 		var got string
-		require.NoError(t, c.call(t.Context(), httpCall{method: http.MethodPost, path: "/", body: large, answer: &got}))
+		require.NoError(t, c.call(t.Context(), httpCall{path: "/", body: large, answer: &got}))
 		require.Equal(t, len(large), len(got))
 	})
 }

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"net/http"
 	"net/url"
 	"os/exec"
 	"time"
@@ -253,7 +252,7 @@ func (w *queueWorker) receive(ctx context.Context, limit uint64) (jobs []job, er
 }
 
 func (w *queueWorker) newCall(operation string, body, answer any) httpCall {
-	return httpCall{method: http.MethodPost, path: queuePath(w.group, operation), body: body, answer: answer}
+	return httpCall{path: queuePath(w.group, operation), body: body, answer: answer}
 }
 
 func queuePath(group, operation string) string {
