@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/server/zuetest"
 	"github.com/zue-log/zue/tests/harness"
@@ -85,8 +86,12 @@ func withoutTransactionHint(r result) result {
 func (s transactionServer) requireReadable(topic string, values ...string) {
 	t := s.t
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second)
+	ctx, cancel := cli.WithStallTimeout(t.Context(), 8*time.Second) // shorter than the wait of a fetch
 	defer cancel()
+	eachFetch := func() error {
+		ctx.Progress()
+		return nil
+	}
 	c, err := client.Dial(ctx, []string{"127.0.0.1:" + s.port}, client.Options{})
 	require.NoError(t, err)
 	defer c.Close()
@@ -103,8 +108,8 @@ func (s transactionServer) requireReadable(topic string, values ...string) {
 	want := strings.Join(values, "")
 	for _, maxBytes := range []int{1, 1 << 20} {
 		for name, tail := range map[string]*client.Tail{
-			"topic": found.Tail(nil, client.TailOptions{To: ends, MaxBytes: maxBytes}),
-			"log":   c.Log().Tail(0, client.TailOptions{To: []uint64{logEnd}, MaxBytes: maxBytes}),
+			"topic": found.Tail(nil, client.TailOptions{To: ends, MaxBytes: maxBytes, Waiting: eachFetch}),
+			"log":   c.Log().Tail(0, client.TailOptions{To: []uint64{logEnd}, MaxBytes: maxBytes, Waiting: eachFetch}),
 		} {
 			got := ""
 			for tail.Next(ctx) {
