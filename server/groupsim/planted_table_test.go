@@ -143,7 +143,7 @@ var plantedBugs = []plantedBug{
 	{name: "object of an old term", test: "replication/core.TestObjectOfFormerLeaderIsRefused", violation: "the object was recorded"},
 	{name: "checkpoint lacks objects in flight", test: "replication/catalog.TestCheckpointBetweenObjects", violation: "expected: .*TieredID"},
 	{name: "tombstone goes while importing", test: "replication/internal/cleaner.TestTombstonesWaitForTheImport", violation: "while importing"},
-	{name: "load without barrier", test: "replication/statelog.TestChangesPipeline", violation: "before the barrier"},
+	{name: "load without barrier", test: "replication/statelog.TestChangesPipeline", violation: "before the log is drained"},
 	{name: "same producer ids", test: "replication/rebuild.TestReplace", violation: "a producer id is issued again"},
 	{name: "later records ignored", test: "replication/rebuild.TestUntilBeforeCompaction", violation: "An error is expected"},
 	{name: "base cut freely", test: "replication/rebuild.TestRestoreInsideCompactedBase", violation: "An error is expected"},
