@@ -11,7 +11,6 @@ package repository
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -175,6 +174,8 @@ type document struct {
 	Version int `json:"version"`
 }
 
+func (d document) formatVersion() int { return d.Version }
+
 // putJSON stores a document.
 func putJSON(ctx context.Context, b bucket.Bucket, key string, v any) error {
 	data, err := json.Marshal(v)
@@ -189,7 +190,7 @@ func putJSON(ctx context.Context, b bucket.Bucket, key string, v any) error {
 }
 
 // getJSON reads a document. The error wraps ErrMissing, ErrChanged or storage.ErrVersion.
-func getJSON(ctx context.Context, b bucket.Bucket, key string, v any) error {
+func getJSON(ctx context.Context, b bucket.Bucket, key string, v interface{ formatVersion() int }) error {
 	body, err := b.Get(ctx, key, 0, -1) // a head can change its size at any time
 	if errors.Is(err, fs.ErrNotExist) {
 		return missing(key)
@@ -207,15 +208,15 @@ func getJSON(ctx context.Context, b bucket.Bucket, key string, v any) error {
 	if !bytes.Equal(data[end:], sum.trailer()) {
 		return changed(key, "its checksum is wrong")
 	}
-	var d document
-	err = json.Unmarshal(data[:end], &d)
-	if err == nil && d.Version != version {
+	err = json.Unmarshal(data[:end], v)
+	if err == nil && v.formatVersion() == version {
+		return nil
+	}
+	var d document // another version may have other types of fields, which can stop the decoder early
+	if json.Unmarshal(data[:end], &d) == nil && d.Version != version {
 		return fmt.Errorf("%s: %w %d: upgrade this program", key, storage.ErrVersion, d.Version)
 	}
-	if err = cmp.Or(err, json.Unmarshal(data[:end], v)); err != nil {
-		return changed(key, err.Error())
-	}
-	return nil
+	return changed(key, fmt.Sprint(err))
 }
 
 // place is a storage.Place in a document. Many readers of JSON round large numbers, so the chain is a string.
