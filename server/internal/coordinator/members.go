@@ -76,7 +76,7 @@ func (c *Coordinator) Join(caller *broker.Caller, group string, r groups.JoinReq
 
 // hasConsumers is [groups.Machine.HasConsumers]. If the result is out of date, the machine lets the client try again.
 func (c *Coordinator) hasConsumers(group string) bool {
-	_ = c.runner.Load(c.limits.Stopping) // the request's write gets the error, too
+	_ = c.runner.Load(c.limits.Stopping) // the request's write tries again
 	return peek(c, func(m *txn.Machine, _ time.Time) bool { return m.HasConsumers(group) })
 }
 

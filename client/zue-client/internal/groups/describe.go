@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -103,19 +102,12 @@ func (d *groupDescription) addPartitions(g *api.Group) {
 	d.text.Add("topic\tpartition\tcommitted\tend\tlag\tmember")
 	for _, p := range partitionsOf(g) {
 		d.items = append(d.items, p)
-		if p.Committed < 0 {
-			p.Lag = -1 // the table shows a dash
+		offsets := "-\t-\t-"
+		if p.Committed >= 0 {
+			offsets = fmt.Sprintf("%d\t%d\t%d", p.Committed, p.End, p.Lag)
 		}
-		d.text.Add("%s\t%d\t%s\t%s\t%s\t%s", cli.Printable(p.Topic), p.Partition,
-			offsetOrNone(p.Committed), offsetOrNone(p.End), offsetOrNone(p.Lag), cmp.Or(cli.Printable(p.Client+p.Host), "-"))
+		d.text.Add("%s\t%d\t%s\t%s", cli.Printable(p.Topic), p.Partition, offsets, cmp.Or(cli.Printable(p.Client+p.Host), "-"))
 	}
-}
-
-func offsetOrNone(offset int64) string {
-	if offset < 0 {
-		return "-"
-	}
-	return strconv.FormatInt(offset, 10)
 }
 
 // describedMember is a member of a consumer group in the output of describe.

@@ -175,3 +175,10 @@ func (a *app) readOffsets(ctx context.Context, path string) (offsets []api.NewOf
 	}
 	return offsets, nil
 }
+
+func offsetOrNone(offset int64) string {
+	if offset < 0 {
+		return "-"
+	}
+	return strconv.FormatInt(offset, 10)
+}
