@@ -521,6 +521,10 @@ func (f *memFile) sync(makeDurable func(n *inode)) error {
 
 // sync makes the file durable, except the stuck sectors. n.mu must be held.
 func (n *inode) sync() {
+	if len(n.stuck) == 0 {
+		n.synced = append(n.synced[:0], n.data...)
+		return
+	}
 	before := n.synced
 	n.synced = slices.Clone(n.data)
 	for i, was := range n.stuck {
