@@ -54,7 +54,7 @@ func TestFlipInCleanedSegment(t *testing.T) {
 						value, has := live[offset]
 						right := err == nil && has && value == string(rec.Value) || errors.Is(err, ErrNoRecord) && !has
 						damaged := errors.Is(err, ErrCorrupt) && name == layout.SegmentName(1)
-						require.True(t, right || damaged && found, "%s at %d: offset %d: %v", name, at, offset, err)
+						require.True(withoutHelper(t), right || damaged && found, "%s at %d: offset %d: %v", name, at, offset, err)
 						lease.Release()
 					}
 					require.NoError(t, l.release())

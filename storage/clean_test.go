@@ -206,32 +206,32 @@ func (m *cleanModel) iterate(l *Log, from uint64) {
 
 // raw reads entries as a client on another machine does.
 func (m *cleanModel) raw(l *Log, from uint64) {
-	m.t.Helper()
+	t := withoutHelper(m.t)
 	want, end := m.from(from), l.EndOffset()
 	for offset := from; offset < end; {
 		raw, lease, err := l.ReadRaw(offset, math.MaxUint64, m.rng.IntN(2000))
-		require.NoError(m.t, err)
-		require.Greater(m.t, raw.Next, offset)
-		require.True(m.t, len(raw.Bytes) > 0 || raw.Next == end)
+		require.NoError(t, err)
+		require.Greater(t, raw.Next, offset)
+		require.True(t, len(raw.Bytes) > 0 || raw.Next == end)
 		entries, err := newEntryReader(raw)
-		require.NoError(m.t, err)
+		require.NoError(t, err)
 		for {
 			e, ok, err := entries.Next()
-			require.NoError(m.t, err)
+			require.NoError(t, err)
 			if !ok {
 				break
 			}
 			r, err := e.Records()
-			require.NoError(m.t, err)
+			require.NoError(t, err)
 			for rec := (Record{}); ; {
 				ok, err := r.Next(&rec)
-				require.NoError(m.t, err)
+				require.NoError(t, err)
 				if !ok {
 					break
 				}
 				if rec.Offset >= offset {
-					require.Equal(m.t, want[0].global, rec.Offset)
-					require.Equal(m.t, want[0].value, string(rec.Value))
+					require.Equal(t, want[0].global, rec.Offset)
+					require.Equal(t, want[0].value, string(rec.Value))
 					want = want[1:]
 				}
 			}
@@ -239,7 +239,7 @@ func (m *cleanModel) raw(l *Log, from uint64) {
 		offset = raw.Next
 		lease.Release()
 	}
-	require.Empty(m.t, want)
+	require.Empty(t, want)
 }
 
 // partition reads a partition from a random offset on.

@@ -48,6 +48,10 @@ func checkValues(t *testing.T, l *Log, values ...string) {
 	}
 }
 
+// withoutHelper hides t.Helper from testify, whose assertions would otherwise walk the stack even when they hold. That dominates
+// the time of inner loops. A failure still prints its stack.
+func withoutHelper(t testing.TB) require.TestingT { return struct{ require.TestingT }{t} }
+
 func readValue(t *testing.T, l *Log, off uint64) string {
 	t.Helper()
 	rec, lease, err := l.Read(off)

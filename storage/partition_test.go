@@ -151,8 +151,8 @@ func (m *partitionModel) checkMerged(l *Log) {
 }
 
 // decodePart decodes a batch of a partition.
-func decodePart(t testing.TB, partition uint32, b PartitionBatch) part {
-	t.Helper()
+func decodePart(tb testing.TB, partition uint32, b PartitionBatch) part {
+	t := withoutHelper(tb)
 	require.Equal(t, batch.Checksum(b.Body), b.Checksum)
 	r, err := batch.NewReader(b.Body, b.Offset)
 	require.NoError(t, err)

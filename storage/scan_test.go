@@ -26,7 +26,7 @@ type scanned struct {
 
 // scan returns the batches of each segment, after comparing them with the model.
 func (m *partitionModel) scan(l *Log) (segments [][]scanned) {
-	m.t.Helper()
+	t := withoutHelper(m.t)
 	want := m.batches
 	for len(want) > 0 && want[0].index < (*l.segments.Load())[0].first() {
 		want = want[1:]
@@ -34,19 +34,19 @@ func (m *partitionModel) scan(l *Log) (segments [][]scanned) {
 	for _, s := range *l.segments.Load() {
 		var out []scanned
 		err := l.ReadBatches(s.first(), func(index uint64, r batch.Row, body []byte) error {
-			require.Equal(m.t, batch.Checksum(body), r.Checksum)
-			require.Len(m.t, body, int(r.Length))
+			require.Equal(t, batch.Checksum(body), r.Checksum)
+			require.Len(t, body, int(r.Length))
 			b := want[0]
-			require.Equal(m.t, b.index, index)
-			require.Equal(m.t, b.part, decodePart(m.t, r.Partition, PartitionBatch{Offset: r.Offset, Checksum: r.Checksum, Body: body}))
+			require.Equal(t, b.index, index)
+			require.Equal(t, b.part, decodePart(m.t, r.Partition, PartitionBatch{Offset: r.Offset, Checksum: r.Checksum, Body: body}))
 			want = want[1:]
 			out = append(out, scanned{r, index, int64(r.Length)})
 			return nil
 		})
-		require.NoError(m.t, err)
+		require.NoError(t, err)
 		segments = append(segments, out)
 	}
-	require.Empty(m.t, want)
+	require.Empty(t, want)
 	return segments
 }
 
