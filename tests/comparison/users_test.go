@@ -53,15 +53,6 @@ var withUsers = &setup{
 
 const scramModule = `org.apache.kafka.common.security.scram.ScramLoginModule required username="root" password="` + password + `";`
 
-func loginAs(user string) func(*client) {
-	return func(c *client) {
-		c.script.with(kmsg.SASLHandshake, 1, func() {
-			code := c.authenticate(scram.Auth{User: user, Pass: password}.AsSha256Mechanism()).ErrorCode
-			require.NoError(c.script.t, kerr.ErrorForCode(code), "log in as %s", user)
-		})
-	}
-}
-
 // authenticate logs in, and returns the last answer.
 func (c *client) authenticate(m sasl.Mechanism) *kmsg.SASLAuthenticateResponse {
 	t := c.script.t
