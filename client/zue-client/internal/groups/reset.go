@@ -134,11 +134,13 @@ func (a *app) resetGroup(ctx context.Context, c *client.Client, r api.Reset) err
 	t.Add("topic\tpartition\told\tnew")
 	for _, o := range result.Offsets {
 		item := resetOffset{o.Topic, o.Partition, -1, int64(o.To)}
+		old := "-"
 		if o.From != nil {
 			item.Old = int64(*o.From)
+			old = strconv.FormatInt(item.Old, 10)
 		}
 		items = append(items, item)
-		t.Add("%s\t%d\t%s\t%d", cli.Printable(o.Topic), o.Partition, offsetOrNone(item.Old), o.To)
+		t.Add("%s\t%d\t%s\t%d", cli.Printable(o.Topic), o.Partition, old, o.To)
 	}
 	return a.PrintList(t.String(), items)
 }
@@ -174,11 +176,4 @@ func (a *app) readOffsets(ctx context.Context, path string) (offsets []api.NewOf
 		return nil, errors.New("--to-file: has no offsets")
 	}
 	return offsets, nil
-}
-
-func offsetOrNone(offset int64) string {
-	if offset < 0 {
-		return "-"
-	}
-	return strconv.FormatInt(offset, 10)
 }
