@@ -29,9 +29,11 @@ func loginAs(user string) func(*client) {
 		}
 		c.script.with(kmsg.SASLHandshake, 1, func() {
 			require.Zero(t, c.send(&kmsg.SASLHandshakeRequest{Mechanism: "SCRAM-SHA-256"}).(*kmsg.SASLHandshakeResponse).ErrorCode)
-			first := "n=" + strings.NewReplacer("=", "=3D", ",", "=2C").Replace(user) + ",r=" + rand.Text()
+			clientNonce := "r=" + rand.Text()
+			first := "n=" + strings.NewReplacer("=", "=3D", ",", "=2C").Replace(user) + "," + clientNonce
 			challenge := exchange("n,," + first)
 			nonce, parameters, _ := strings.Cut(challenge, ",")
+			require.True(t, strings.HasPrefix(nonce, clientNonce), "the nonce of %q does not begin with %q", challenge, clientNonce)
 			salted, final := saltedPassword(t, parameters), "c=biws,"+nonce
 			transcript := first + "," + challenge + "," + final
 			clientKey := hmacSHA256(salted, "Client Key")
