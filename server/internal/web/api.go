@@ -26,10 +26,11 @@ const (
 	maxChangeBytes = 64 << 10
 )
 
-// addAPI adds the operations under /v1, and their description.
-func (s *Server) addAPI() {
+// buildAPI returns the routes under /v1: the operations, and their description.
+func (s *Server) buildAPI() *http.ServeMux {
+	mux := http.NewServeMux()
 	strictJSON := huma.Format{Marshal: huma.DefaultJSONFormat.Marshal, Unmarshal: recordtext.Decode}
-	routes := humago.New(s.routes, huma.Config{
+	routes := humago.New(mux, huma.Config{
 		OpenAPI: describeAPI(), Formats: map[string]huma.Format{jsonType: strictJSON, "json": strictJSON},
 		RejectUnknownQueryParameters: true, Transformers: []huma.Transformer{keepViolations},
 	})
@@ -39,7 +40,7 @@ func (s *Server) addAPI() {
 	handle(routes, "GET /v1/cluster", "describeCluster", "Describe the state of all nodes", s.describeCluster)
 
 	for _, op := range s.o.Operations {
-		s.routes.Handle(op.HTTP, routeOf(op))
+		mux.Handle(op.HTTP, routeOf(op))
 	}
 
 	description := sync.OnceValue(func() []byte {
@@ -50,10 +51,11 @@ func (s *Server) addAPI() {
 		b, _ := json.Marshal(routes.OpenAPI()) // a test reads it
 		return b
 	})
-	s.routes.HandleFunc("GET /v1/openapi.json", func(w http.ResponseWriter, _ *http.Request) {
+	mux.HandleFunc("GET /v1/openapi.json", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", jsonType)
 		_, _ = w.Write(description()) // see response
 	})
+	return mux
 }
 
 // describeAPI returns a description without operations.

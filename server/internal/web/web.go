@@ -15,6 +15,7 @@ import (
 	"net/http/pprof"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -92,10 +93,11 @@ type Options struct {
 // Server answers HTTP requests. Its methods may be called concurrently.
 type Server struct {
 	o           Options
-	routes      *http.ServeMux
-	working     *limit.Quota  // see maxWorking
-	running     *limit.Gate   // see maxRunning
-	asking      chan struct{} // has a token for each request to another node
+	routes      *http.ServeMux        // outside of /v1
+	apiRoutes   func() *http.ServeMux // under /v1
+	working     *limit.Quota          // see maxWorking
+	running     *limit.Gate           // see maxRunning
+	asking      chan struct{}         // has a token for each request to another node
 	history     history
 	stopHistory func()
 }
@@ -107,7 +109,8 @@ func New(o Options) *Server {
 		asking: make(chan struct{}, maxAsking),
 	}
 	s.addRoutes()
-	s.addAPI()
+	// Compiling the API's schemas takes a large part of an empty server's start, and many servers never need them.
+	s.apiRoutes = sync.OnceValue(s.buildAPI)
 	s.stopHistory = s.history.start(o.Metrics)
 	return s
 }
@@ -172,7 +175,11 @@ func (s *Server) answer(x *session) {
 	if x.failure = x.admit(inAPI, debug); x.failure != nil {
 		return
 	}
-	s.routes.ServeHTTP(&x.out, r)
+	routes := s.routes
+	if inAPI {
+		routes = s.apiRoutes()
+	}
+	routes.ServeHTTP(&x.out, r)
 	switch {
 	case r.Pattern != "":
 	case x.out.status == http.StatusNotFound:
