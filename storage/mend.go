@@ -94,7 +94,7 @@ func (r *recovering) mendSealed() error {
 
 // mendEntryHeaders corrects the headers of s, whose file is f. It stops at other damage, and leaves that to a repair.
 func (r *recovering) mendEntryHeaders(s *segment, f vfs.File) error {
-	r.source.Reset(f)
+	r.source.Reset(f, s.end.Load())
 	w := &layout.Walk{Source: &r.source, At: s.before}
 	for pos := int64(layout.SegmentHeaderSize); pos+layout.EntryHeaderSize <= s.end.Load(); {
 		b, err := w.Source.Read(pos, layout.EntryHeaderSize)

@@ -512,7 +512,7 @@ func (r *recovering) checkIndex(s *segment, ix *index, cov layout.IndexHeader) e
 // walk returns a walk through the entries of s, which follow r.at. It reads the file instead of the mapping: the first
 // access to a mapped page costs several times as much as copying it, and most pages are not needed again.
 func (r *recovering) walk(s *segment) *layout.Walk {
-	r.source.Reset(s.file)
+	r.source.Reset(s.file, int64(len(s.b)))
 	w := &layout.Walk{Source: &r.source, Seed: s.seed, Limit: int64(len(s.b)), Gaps: s.cleaned, At: r.at, Known: true}
 	if s.sealed {
 		w.Limit = s.end.Load()

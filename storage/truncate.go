@@ -267,7 +267,7 @@ func (s *segment) ReadAt(b []byte, pos int64) (n int, err error) {
 // walk returns a walk through the mapped entries of s before position end.
 func (s *segment) walk(end int64) *layout.Walk {
 	var src layout.Source
-	src.Reset(io.NewSectionReader(s, 0, end))
+	src.Reset(io.NewSectionReader(s, 0, end), end)
 	return &layout.Walk{Source: &src, Seed: s.seed, Limit: end, Gaps: s.cleaned, At: s.before, Known: true}
 }
 

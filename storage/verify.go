@@ -173,7 +173,7 @@ func (l *Log) walkFile(s *segment, end int64, source *layout.Source) (w *layout.
 	var b [layout.SegmentHeaderSize]byte
 	_, err = f.ReadAt(b[:], 0)
 	if h, _ := layout.ParseSegmentHeader(b[:]); err == nil && h.Seed == s.stored && l.epoch.Load() == epoch {
-		source.Reset(f)
+		source.Reset(f, end)
 		w.Source = source
 	}
 	return w, func() { _ = f.Close() } // only read, so the error does not matter

@@ -113,7 +113,7 @@ func (d *dirWalk) lookAhead(w *layout.Walk) error {
 			return fmt.Errorf("walk %s: %w", s.path, err)
 		}
 		var src layout.Source
-		src.Reset(f)
+		src.Reset(f, s.size)
 		ahead := layout.Walk{Source: &src, Seed: layout.NewSeed(s.header.Seed), Limit: s.size, At: w.At}
 		d.lookBeyond(&ahead, s.path, layout.SegmentHeaderSize)
 		if err := f.Close(); err != nil {

@@ -345,7 +345,7 @@ func (d *dirWalk) continues(s *walkedSegment) bool {
 // walkEntries walks through the entries of s, whose file is f, and visits the space after them, the footer and the
 // index.
 func (d *dirWalk) walkEntries(s *walkedSegment, f vfs.File) error {
-	d.source.Reset(f)
+	d.source.Reset(f, s.size)
 	w := &layout.Walk{Source: &d.source, Limit: s.size, Gaps: s.cleaned(), Entry: d.entry, Damage: d.damage}
 	d.walk = w
 	if s.sealed {

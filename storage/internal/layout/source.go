@@ -30,16 +30,19 @@ func (e *UnreadableError) Unwrap() error { return e.Err }
 
 // Source reads a segment file for a walk, with read-ahead.
 type Source struct {
-	file  io.ReaderAt
-	start int64
-	buf   []byte           // the bytes of the file from start on
-	bad   *UnreadableError // the bytes after buf, if they cannot be read
+	file      io.ReaderAt
+	readAhead int64 // the least number of bytes that one read of the file asks for
+	start     int64
+	buf       []byte           // the bytes of the file from start on
+	bad       *UnreadableError // the bytes after buf, if they cannot be read
 }
 
-// Reset makes s read another file. It keeps the buffer.
-func (s *Source) Reset(file io.ReaderAt) {
+// Reset makes s read another file. It keeps the buffer. size is the number of bytes that the caller expects to need. It only
+// limits the read-ahead, so that a small file gets a small buffer: Read still returns bytes beyond size.
+func (s *Source) Reset(file io.ReaderAt, size int64) {
 	s.Forget()
 	s.file = file
+	s.readAhead = min(size, walkChunk)
 }
 
 // Read returns the n bytes at pos, or fewer at the end of the file. They are valid until the next Read or Forget. If
@@ -63,7 +66,7 @@ func (s *Source) Forget() { s.start, s.buf, s.bad = 0, s.buf[:0], nil }
 
 // fill reads at least n bytes at pos, or up to the first unreadable one.
 func (s *Source) fill(pos, n int64) {
-	size := max(n, walkChunk)
+	size := max(n, s.readAhead)
 	if int64(cap(s.buf)) < size {
 		s.buf = make([]byte, size)
 	}
