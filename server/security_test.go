@@ -94,6 +94,11 @@ func startSecure(t testing.TB, nodes int, withTLS bool, tune ...func(*broker.Opt
 	}
 	c.testCluster = startCluster(t, nodes, func(o *MemberOptions) {
 		o.TLS, o.HTTP.Pprof, o.SecretFile = files, true, writeFile(t, filepath.Join(c.files, fmt.Sprint("secret", o.Self)), testSecret)
+		if withTLS {
+			// With the race detector on a busy machine, a large append over TLS can exceed the default of 5 s. The timeout stays
+			// below patience, because a test may have to wait for an append to fail.
+			o.Conf.Timeout = patience / 2
+		}
 		o.test.tune = func(s *broker.Options) {
 			for _, f := range tune {
 				f(s)

@@ -125,7 +125,7 @@ func TestPlainTextBesideTLS(t *testing.T) {
 }
 
 func TestLargeRecordAndBackupWithTLS(t *testing.T) {
-	t.Parallel()
+	// Not parallel: on a busy machine, its load would delay the heartbeats of all clusters in this process.
 	c := startSecure(t, 3, true)
 	value := make([]byte, 5<<20)
 	_, _ = rand.Read(value)
