@@ -75,10 +75,8 @@ func (n *Node) clean(ctx context.Context) error {
 // reportCleaned tells the core what the cleaner has done, and what it needs.
 func (n *Node) reportCleaned(ctx context.Context) (core.Expiry, error) {
 	return call(ctx, n, func(c *core.Core) (core.Expiry, error) {
-		done, needs, room := n.cleaner.Compacted(), n.cleaner.Needs(), n.checkDisk()
-		return c.Clean(core.Cleaned{
-			Compacted: done.Index, Since: done.Since, Purged: n.cleaner.Purged(), Room: room, Wanted: needs.Wanted, Wake: needs.Wake,
-		}), nil
+		needs, room := n.cleaner.Needs(), n.checkDisk()
+		return c.Clean(core.Cleaned{Progress: n.cleaner.Progress(), Needs: core.Needs{Room: room, Wanted: needs.Wanted, Wake: needs.Wake}}), nil
 	})
 }
 
@@ -104,7 +102,7 @@ func (n *Node) expire(ctx context.Context) error {
 	}
 	for part := range slices.Chunk(e.Permitted(n.catalog, starts), catalog.MaxStarts) {
 		// If it fails, the next call finds the same records again.
-		_ = n.Append(ctx, core.NewStarts(e.Settings, part...))
+		_ = n.Append(ctx, core.NewControl(catalog.MoveStarts(e.Settings, part...)))
 	}
 	return nil
 }
@@ -267,14 +265,15 @@ func (n *Node) freeForCleaner() (bytes int64, little bool) {
 }
 
 func (n *Node) newCleaner(ctx context.Context) *cleaner.Cleaner {
-	pace, done := limiter{rate: cleanRate}, n.core.Compacted()
+	pace := limiter{rate: cleanRate}
 	var now func() time.Duration
 	if clocks := n.opts.Core.Now; clocks != nil {
 		now = func() time.Duration { _, uptime := clocks(); return uptime + time.Millisecond }
 	}
 	return cleaner.New(cleaner.Options{
 		Now: now, MinBound: n.opts.MinBound,
-		Log: n.log, Catalog: n.catalog, Compacted: cleaner.Compacted{Index: done.Compacted, Since: done.Since}, SegmentBytes: n.opts.Core.SegmentBytes, Logger: n.opts.Logger,
+		Log: n.log, Catalog: n.catalog, Compacted: n.core.Watermarks().Current().Compacted,
+		SegmentBytes: n.opts.Core.SegmentBytes, Logger: n.opts.Logger,
 		CompactionMemory: int64(n.opts.MemoryBytes) / 8 * 3, ReservedTopics: n.opts.Core.ReservedTopics,
 		Free: n.freeForCleaner,
 		Pace: func(bytes int) error {

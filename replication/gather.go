@@ -306,7 +306,7 @@ func (n *Node) enterTerm(term uint64) {
 }
 
 // encode completes the batches of a sealed entry.
-func (e *entry) encode(codec batch.Codec, topics *catalog.Catalog) {
+func (e *entry) encode(codec batch.Codec, topics *catalog.Reader) {
 	e.append.Independent = true
 	if p := &e.parts[0]; len(e.parts) == 1 && p.given == nil {
 		data, b := p.encode(codec, topics)
@@ -328,7 +328,7 @@ func (e *entry) encode(codec batch.Codec, topics *catalog.Catalog) {
 }
 
 // encode completes a batch of single records. data begins with the headroom of an append of one batch.
-func (p *part) encode(codec batch.Codec, topics *catalog.Catalog) (data []byte, b core.Batch) {
+func (p *part) encode(codec batch.Codec, topics *catalog.Reader) (data []byte, b core.Batch) {
 	data = p.batch.Body()
 	p.buffer = data[:core.Headroom(1)]
 	if policy, _, _ := topics.Policy(p.partition); policy.LogAppendTime {

@@ -124,7 +124,7 @@ func TestRecycledEntriesAreSmall(t *testing.T) {
 			}
 			g.add(&Records{Partition: uint32(p), End: anyEnd, Ordinary: r}, waiter{}, time.Now())
 		}
-		g.open.encode(batch.CodecNone, catalog.New(1, catalog.DefaultPolicy))
+		g.open.encode(batch.CodecNone, catalog.New(1, catalog.DefaultPolicy).Reader())
 		g.open.release()
 	}
 	e := entries.Get().(*entry)

@@ -99,7 +99,7 @@ const maxInputs = 1024
 type Node struct {
 	opts     Options
 	log      *storage.Log
-	catalog  *catalog.Catalog
+	catalog  *catalog.Reader
 	inputs   chan func(*core.Core)
 	wake     chan struct{} // has a token when run must check for work
 	repairs  chan *core.Repair
@@ -189,7 +189,6 @@ func Start(o Options) (*Node, error) {
 		stop: make(chan struct{}), ended: make(chan struct{}),
 		feeds: map[core.NodeID]*feed{}, limiter: limiter{rate: o.CatchUpRate},
 	}
-	n.catalog.ExcludeFromLoad(n.log.Metrics().LastIndex)
 	n.refusals.Store(new(refusals))
 	n.gathering.unsynced = o.Core.Unsynced
 	n.gathering.solo = c.Solo()
@@ -261,7 +260,7 @@ func (n *Node) run(endTasks func()) {
 				n.checkDisk()
 				n.core.Tick()
 				n.refusals.Store(&refusals{n.core.Refusal(), n.core.RefusalOfRecords()})
-				n.catalog.AdvanceLoad(time.Now())
+				n.core.AdvanceLoad(time.Now())
 			}
 		case <-stop:
 			stop = nil
@@ -666,7 +665,7 @@ func (n *Node) Append(ctx context.Context, a *core.Append) error {
 }
 
 // Catalog returns the topics of the node's log, as far as the node has applied them.
-func (n *Node) Catalog() *catalog.Catalog { return n.catalog }
+func (n *Node) Catalog() *catalog.Reader { return n.catalog }
 
 // ChangeTopics creates, deletes and extends topics. The changes are independent of each other: refused has an error of
 // package catalog for each one that was refused, and nil for the others. Afterwards, this node's catalog has the

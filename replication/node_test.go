@@ -16,6 +16,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/goleak"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
@@ -348,9 +349,9 @@ func TestLongRecordsExceedOneEntry(t *testing.T) {
 func TestNodeRunsWhileDiskStalls(t *testing.T) {
 	members := startThree(t)
 	led := leader(t, members)
-	issued := core.NewProducerID()
+	issued := core.NewControl(catalog.IssueProducerID())
 	require.NoError(t, led.Append(t.Context(), issued))
-	id, sequence := led.Catalog().ProducerID(issued.Index), int32(0)
+	id, sequence := led.Catalog().Producers().ID(issued.Index), int32(0)
 	next := func() *core.Append {
 		body := batch.Append(nil, []storage.Record{{Value: []byte("x")}}, 1)
 		require.NoError(t, batch.SetProducer(body, id, 0, sequence))
@@ -478,7 +479,7 @@ func TestLeastMemory(t *testing.T) {
 	n, err := Start(o)
 	require.NoError(t, err)
 	defer n.Stop()
-	require.NoError(t, n.Append(t.Context(), core.NewProducerID()))
+	require.NoError(t, n.Append(t.Context(), core.NewControl(catalog.IssueProducerID())))
 
 	release := n.holdCore()
 	var answers []chan error

@@ -53,9 +53,9 @@ func together(t *testing.T, n *Node, calls ...any) (offsets []uint64) {
 func startWithProducers(t *testing.T, count int) (n *Node, ids []int64) {
 	n = startSoloOn(t, vfs.NewMem(), 100*time.Millisecond)
 	for range count {
-		a := core.NewProducerID()
+		a := core.NewControl(catalog.IssueProducerID())
 		require.NoError(t, n.Append(t.Context(), a))
-		ids = append(ids, n.catalog.ProducerID(a.Index))
+		ids = append(ids, n.catalog.Producers().ID(a.Index))
 	}
 	return n, ids
 }

@@ -100,7 +100,10 @@ func (d *day) step() {
 		last = a.Index
 	}
 	d.now.Add(int64(dayStep))
-	require.Eventually(d.t, func() bool { return d.Catalog().OlderThan(d.Catalog().Limits().Now, 0) > last }, time.Minute, time.Millisecond)
+	require.Eventually(d.t, func() bool {
+		now, _ := d.Catalog().Clock().Time()
+		return d.Catalog().Clock().OlderThan(now, 0) > last
+	}, time.Minute, time.Millisecond)
 	for range 2 { // the second time, the limit for cleaning has moved
 		require.NoError(d.t, d.expire(d.t.Context()))
 		require.NoError(d.t, d.cleaner.Run())

@@ -151,7 +151,7 @@ func (m *Member) noteBucket() {
 // describeBucket adds the continuous backup and the tiered records to a status.
 func (in *instance) describeBucket(st *api.Status) {
 	o, topics := in.member.opts.Backup, in.node.Catalog()
-	tiered, _ := topics.AllObjects() // the node may not know them yet
+	tiered, _ := topics.Objects().AllLive() // the node may not know them yet
 	if o.Bucket == nil {
 		if len(tiered) > 0 || topics.AnyPolicy(func(p catalog.Policy) bool { return p.Tiering.Uploads }) {
 			st.Warnings = append(st.Warnings, "topics are tiered, but this node can neither read nor upload their older records: start it with --bucket")
@@ -179,9 +179,9 @@ func (in *instance) describeBucket(st *api.Status) {
 	st.Bucket.Tier = api.TierStatus{
 		ReadBytes: down.Bytes, ReadFailures: down.Failures, ReadProblem: textOf(down.Err), BacklogBytes: up.Tier.Backlog, LagSeconds: up.Tier.Lag.Seconds(),
 		Problem: textOf(up.Tier.Err), Copying: up.Tier.Copying, Missing: up.Tier.Missing, Damage: textOf(up.Tier.Damage),
-		KeptObjects: topics.ObjectCount(), MaxObjects: catalog.MaxObjects,
+		KeptObjects: topics.Objects().Count(), MaxObjects: catalog.MaxObjects,
 	}
-	st.Bucket.Tier.EndOffset, _ = topics.TieredEnd()
+	st.Bucket.Tier.EndOffset, _ = topics.Objects().End()
 	for _, objects := range tiered {
 		st.Bucket.Tier.Objects += len(objects)
 		st.Bucket.Tier.Bytes += objects.Bytes()

@@ -191,14 +191,10 @@ func (in *instance) nodeOptions() replication.Options {
 	if o.Storage.Sync != storage.SyncAlways() {
 		c.Unsynced, c.BootID = true, o.test.bootID
 	}
-	appended := m.metrics.Appended
-	if o.test.appended != nil {
-		appended = func(int, int, time.Duration) { o.test.appended() }
-	}
 	return replication.Options{
 		Core: c, Tick: tick, MemoryBytes: o.Server.nodeMemory(), Transport: in.cluster, CatchUpRate: o.CatchUpRate, CleanInterval: o.CleanInterval,
 		Free: func() (free, size int64) { return diskSpace(o.Dir) }, Compression: o.Storage.Compression, Logger: m.logger,
-		Backup: o.Backup, MinBound: o.Deadlines.Min, NodesChanged: in.cluster.SetNodes, StatusChanged: in.statusChanged, Appended: appended,
+		Backup: o.Backup, MinBound: o.Deadlines.Min, NodesChanged: in.cluster.SetNodes, StatusChanged: in.statusChanged, Appended: m.metrics.Appended,
 	}
 }
 
@@ -330,7 +326,7 @@ func (in *instance) watch() {
 			warned = true
 			m.logger.Warn(unprotectedWarning)
 		}
-		limits.Reached.Producers.RaiseTo(in.node.Catalog().EvictedProducers())
+		limits.Reached.Producers.RaiseTo(in.node.Catalog().Producers().Evicted())
 		if limit.Sleep(limits.Stopping, reloadInterval) != nil {
 			return
 		}

@@ -133,10 +133,9 @@ type MemberOptions struct {
 
 // testHooks change a member for tests.
 type testHooks struct {
-	bootID   string                              // replaces the result of bootID
-	now      func() (unix, uptime time.Duration) // replaces the clocks of the node
-	tune     func(*broker.Options)               // is called before the broker starts
-	appended func()                              // is called after an append, while the core does nothing else
+	bootID string                              // replaces the result of bootID
+	now    func() (unix, uptime time.Duration) // replaces the clocks of the node
+	tune   func(*broker.Options)               // is called before the broker starts
 }
 
 // Options configure the sessions of a server. The zero value is the default configuration.

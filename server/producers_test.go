@@ -162,7 +162,7 @@ func TestOneUserCannotEvictAnother(t *testing.T) {
 	for range catalog.MaxProducers/len(partitions) + 10 {
 		require.False(t, writer.isDuplicate(firstBatches{writer.producer(), partitions}))
 	}
-	require.Positive(t, c.led.current.node.Catalog().EvictedProducers())
+	require.Positive(t, c.led.current.node.Catalog().Producers().Evicted())
 	for range 2 {
 		victim = c.login(c.led, "root")
 		require.True(t, victim.isDuplicate(firstBatches{id, partitions[:1]}))

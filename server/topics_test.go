@@ -2,11 +2,11 @@ package server
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"net"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -583,15 +583,25 @@ func TestPipelinedAppendsToPartitions(t *testing.T) {
 // A node that does not know all topics yet refuses requests so that clients try another node.
 func TestIncompleteCatalog(t *testing.T) {
 	t.Parallel()
-	var node atomic.Pointer[instance]
-	reset := func() { node.Load().node.Catalog().Reset(storage.Place{Index: 100, Offset: 100}) } // a tick must not run at the same time
-	l := harness.Listen(t).(Listener)
-	member, err := StartMember(MemberOptions{Dir: t.TempDir(), Listener: l, test: testHooks{appended: reset}})
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, member.Stop(context.Background())) })
-	node.Store(member.current)
-	p := newPeer(t, l.Addr().String())
+	dir := t.TempDir()
+	start := func() (*Member, *peer) {
+		l := harness.Listen(t).(Listener)
+		member, err := StartMember(MemberOptions{Dir: dir, Listener: l})
+		require.NoError(t, err)
+		return member, newPeer(t, l.Addr().String())
+	}
+	member, p := start()
 	p.append("v")
+	require.NoError(t, member.Stop(t.Context()))
+
+	// The catalog now begins after the record, and no checkpoint follows.
+	log, err := storage.Open(dir, storage.Options{ManualCommit: true})
+	require.NoError(t, err)
+	state := log.State()
+	state.Keep = log.LastPlace().Index + 1
+	require.NoError(t, errors.Join(log.SetState(state), log.Close()))
+	member, p = start()
+	t.Cleanup(func() { require.NoError(t, member.Stop(context.Background())) })
 	for _, m := range []message{
 		callOf(api.LookUpTopics, api.TopicLookup{}), callOf(api.LookUpTopics, api.TopicLookup{Names: []string{"a"}}), wire.BarrierRequest{Partition: 1},
 		wire.OffsetForTimeRequest{Partition: 1}, wire.ReadRequest{},

@@ -72,9 +72,9 @@ func TestMemory(t *testing.T) {
 	require.Less(t, perPartition, 50.0)
 }
 
-// tables returns a function that returns the next entry with 64 batches of one record, which are for random ones of
+// randomEntries returns a function that returns the next entry with 64 batches of one record, which are for random ones of
 // 100,000 partitions. The body is valid until the next call.
-func tables(c *Catalog) func() storage.Entry {
+func randomEntries(c *Catalog) func() storage.Entry {
 	one := batch.Append(nil, []batch.Record{{Value: make([]byte, 100)}}, 1)
 	rows := make([]batch.Row, 64)
 	body := append(batch.AppendTable(nil, rows), bytes.Repeat(one, len(rows))...)
@@ -92,7 +92,7 @@ func tables(c *Catalog) func() storage.Entry {
 
 func BenchmarkAddTable(b *testing.B) {
 	c := withTopics(b, 100_000)
-	next := tables(c)
+	next := randomEntries(c)
 	b.ReportAllocs()
 	for b.Loop() {
 		e := next()
@@ -106,7 +106,7 @@ func BenchmarkAddTable(b *testing.B) {
 // BenchmarkReplay adds 1.5 million batches, and commits now and then.
 func BenchmarkReplay(b *testing.B) {
 	c := withTopics(b, 100_000)
-	next := tables(c)
+	next := randomEntries(c)
 	b.ReportAllocs()
 	for b.Loop() {
 		for range 1_500_000 / 64 {
@@ -184,7 +184,7 @@ func BenchmarkLookup(b *testing.B) {
 	b.ReportAllocs()
 	i := 0
 	for b.Loop() {
-		if _, ok := c.Lookup(all[i%len(all)].Name); !ok {
+		if _, ok := c.Reader().Lookup(all[i%len(all)].Name); !ok {
 			b.Fatal("unknown")
 		}
 		i++
@@ -206,7 +206,7 @@ func BenchmarkPolicy(b *testing.B) {
 			b.ReportAllocs()
 			i := 0
 			for b.Loop() {
-				if _, _, exists := c.Policy(uint32(order[i%len(order)])); !exists {
+				if _, _, exists := c.Reader().Policy(uint32(order[i%len(order)])); !exists {
 					b.Fatal("unknown")
 				}
 				i++
@@ -218,9 +218,9 @@ func BenchmarkPolicy(b *testing.B) {
 // BenchmarkOversized looks at 100,000 partitions without finding one.
 func BenchmarkOversized(b *testing.B) {
 	c := withTopics(b, 100_000)
-	c.policies.defaults.RetentionBytes = 1000
+	c.topics.policies.defaults.RetentionBytes = 1000
 	for b.Loop() {
-		c.Oversized(retentionBytes)
+		c.Reader().Oversized(retentionBytes)
 	}
 }
 
@@ -228,7 +228,7 @@ func BenchmarkBusiest(b *testing.B) {
 	c := withTopics(b, 100_000)
 	b.ReportAllocs()
 	for b.Loop() {
-		c.Busiest(10, c.load.since)
+		c.Reader().Busiest(10, c.topics.load.since)
 	}
 }
 
@@ -236,6 +236,6 @@ func BenchmarkList(b *testing.B) {
 	c := withTopics(b, 100_000)
 	b.ReportAllocs()
 	for b.Loop() {
-		c.List("8", 1000)
+		c.Reader().List("8", 1000)
 	}
 }

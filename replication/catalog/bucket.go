@@ -8,7 +8,6 @@ import (
 	"slices"
 
 	"github.com/zue-log/zue/replication/internal/field"
-	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/repository"
 )
 
@@ -53,38 +52,62 @@ func (s BucketState) Knows(claim repository.Claim) bool {
 	})
 }
 
-// BucketState returns the committed state. It may be outdated or zero while the catalog is incomplete. It is for readers.
-func (c *Catalog) BucketState() BucketState { return c.committed().bucket }
-
-// CurrentClaim returns the serial of the committed BucketState.Current. It takes no lock, so it is not for readers.
-func (c *Catalog) CurrentClaim() uint64 { return c.applied.bucket.Current.Serial }
-
-// EncodeBucketState returns the body of a control entry that replaces the state. Only the leader calls it, after it has added all proposed
-// entries. The error is [ErrStaleBucketState] unless s has the next version.
-func (c *Catalog) EncodeBucketState(s *BucketState) ([]byte, error) {
-	if s.Version != c.added.bucket.Version+1 {
-		return nil, ErrStaleBucketState
-	}
-	return s.appendTo([]byte{controlBucket}), nil
+// BucketState returns the committed state. It may be outdated or zero while the catalog is incomplete.
+func (r *Reader) BucketState() BucketState {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	return r.bucket.committed
 }
 
-// addBucketState adds an entry of [Catalog.EncodeBucketState].
-func (c *Catalog) addBucketState(e *storage.Entry) error {
+// CurrentClaim returns the serial of the committed BucketState.Current. Unlike [Reader.BucketState], it takes no lock.
+func (c *Catalog) CurrentClaim() uint64 { return c.bucket.committed.Current.Serial }
+
+// SetBucketState proposes to replace the state, if the node still leads in this term. The error is [ErrStaleBucketState] unless s
+// has the next version.
+func SetBucketState(s BucketState, term uint64) *Proposal {
+	return &Proposal{Conditional: true, Term: &term, encode: func(c *Catalog, _ Leader) ([]byte, error) {
+		if s.Version != c.bucket.added().Version+1 {
+			return nil, ErrStaleBucketState
+		}
+		return s.appendTo([]byte{controlBucket}), nil
+	}}
+}
+
+var controlBucket = defineControl(0x1a)
+
+// bucketTable has the [BucketState]. It gets commit and truncate from versioned.
+type bucketTable struct{ versioned[BucketState] }
+
+func (t *bucketTable) reset(*origin) { *t = bucketTable{} }
+
+func (t *bucketTable) add(e *entry) error {
+	if e.beginsCheckpoint() {
+		*t.change(e) = e.part.bucket
+	}
+	if e.beginsTerm || e.beginsCheckpoint() { // a catalog that starts at the checkpoint may not know that its term is new
+		t.change(e).noteTerm(e)
+	}
+	if e.control != controlBucket {
+		return nil
+	}
 	d := field.NewReader(e.Body[1:])
 	s := readBucketState(&d)
 	if d.End() != nil {
 		return fmt.Errorf("%w: bucket state", ErrMalformed)
 	}
-	if old := &c.added.bucket; s.Term == old.Term { // the leader may have read the state before the first entry of its term
+	if old := t.added(); s.Term == old.Term { // the leader may have read the state before the first entry of its term
 		s.NextTermIndex = old.NextTermIndex
 	}
-	c.added.bucket = s
-	c.addControl(e.Index)
+	*t.change(e) = s
 	return nil
 }
 
+func (t *bucketTable) checkpoint(d *draft) { d.bucket = *t.added() }
+
+func (t *bucketTable) checkpointBytes() int { return 0 }
+
 // noteTerm sets NextTermIndex if e is the first entry of a later term than that of the current claim.
-func (s *BucketState) noteTerm(e *storage.Entry) {
+func (s *BucketState) noteTerm(e *entry) {
 	if s.Used() && s.NextTermIndex == 0 && e.Term > s.Term {
 		s.NextTermIndex = e.Index
 	}

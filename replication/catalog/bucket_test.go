@@ -23,26 +23,26 @@ func TestBucketState(t *testing.T) {
 	}
 	c, want := New(1, DefaultPolicy), goldenBucketState
 	want.Version, want.NextTermIndex = 1, 0
-	body, err := c.EncodeBucketState(&want)
+	body, err := c.Encode(SetBucketState(want, 6), Leader{Term: 6})
 	require.NoError(t, err)
 	add(c, 6, body)
-	require.Zero(t, c.BucketState(), "it is not committed")
-	_, err = c.EncodeBucketState(&want)
+	require.Zero(t, c.Reader().BucketState(), "it is not committed")
+	_, err = c.Encode(SetBucketState(want, 6), Leader{Term: 6})
 	require.ErrorIs(t, err, ErrStaleBucketState)
 
-	add(c, 6, EncodeSweep(0))
+	add(c, 6, encodeSweep(0))
 	checkpoint, _ := c.Part(true, 1000)
 	fromCheckpoint := New(1, DefaultPolicy)
 	fromCheckpoint.Reset(storage.Place{Index: 2, Term: 6})
 	want.NextTermIndex = 3
 	for _, c := range []*Catalog{c, fromCheckpoint} {
 		add(c, 7, checkpoint)
-		add(c, 8, EncodeSweep(0))
+		add(c, 8, encodeSweep(0))
 		c.Commit(4)
-		require.Equal(t, want, c.BucketState())
+		require.Equal(t, want, c.Reader().BucketState())
 	}
 	c.Refound(0, FirstLevel)
-	require.Zero(t, c.BucketState())
+	require.Zero(t, c.Reader().BucketState())
 }
 
 func FuzzBucketState(f *testing.F) {

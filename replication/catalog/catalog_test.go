@@ -100,17 +100,16 @@ func TestSeveralChanges(t *testing.T) {
 	require.EqualError(t, errs[5], `invalid topic: "default": only one change of a topic is possible at a time`)
 	require.ErrorIs(t, errs[6], ErrInvalid)
 	applyControl(t, c, body)
-	require.Equal(t, []Topic{{"a", []uint32{1}}, {"b", []uint32{2, 3}}, {Default, []uint32{0, 4}}}, c.List("", 9))
-	require.Equal(t, []Topic{{"b", []uint32{2, 3}}}, c.List("a", 1))
+	require.Equal(t, []Topic{{"a", []uint32{1}}, {"b", []uint32{2, 3}}, {Default, []uint32{0, 4}}}, c.Reader().List("", 9))
+	require.Equal(t, []Topic{{"b", []uint32{2, 3}}}, c.Reader().List("a", 1))
 }
 
 // The log runs out of numbers before the last one, which means the whole log in net/PROTOCOL.md.
 func TestLastPartition(t *testing.T) {
 	c := New(20, DefaultPolicy)
-	c.added.nextPartition = math.MaxUint32 - 1
-	c.applied = c.added
+	c.topics.summary.committed.nextPartition = math.MaxUint32 - 1
 	change(t, c, changeOf(Create, "a", 1, nil))
-	require.Equal(t, []Topic{{"a", []uint32{math.MaxUint32 - 1}}}, c.List("", 1))
+	require.Equal(t, []Topic{{"a", []uint32{math.MaxUint32 - 1}}}, c.Reader().List("", 1))
 	_, errs := c.Change([]Change{changeOf(Create, "b", 1, nil)})
 	require.ErrorIs(t, errs[0], ErrInvalid)
 	require.ErrorContains(t, errs[0], "the log has used all numbers of partitions")
@@ -157,7 +156,7 @@ func TestMalformed(t *testing.T) {
 		{storage.KindControl, appendChange(changes(3, Grow, "a", 3), Grow, "b", 1, settings{}), `operation 3 of topic "b"`},
 		{storage.KindControl, changes(3, Alter, "a", 0), "changes of topics"},
 		{storage.KindControl, appendChange(changes(3, Delete, "a", 0), Alter, "b", 0, altered), `operation 4 of topic "b"`},
-		{storage.KindControl, EncodeMark(Limits{})[:10], "time mark"},
+		{storage.KindControl, ClockEntry{}.Encode()[:10], "clock entry"},
 		{storage.KindControl, nil, "without a type"},
 		{storage.KindControl, []byte{controlLevel}, "format level"},
 		{storage.KindControl, []byte{controlID}, "producer id"},
@@ -178,9 +177,9 @@ func TestMalformed(t *testing.T) {
 	require.EqualError(t, c.Add(&e, 9), "malformed entry 9: the next index is 3")
 	appendTo(t, c, 1, 2)
 	c.Commit(3)
-	require.Equal(t, []Topic{{"a", []uint32{1, 2}}, {Default, []uint32{0}}}, c.List("", 9))
+	require.Equal(t, []Topic{{"a", []uint32{1, 2}}, {Default, []uint32{0}}}, c.Reader().List("", 9))
 	for n, end := range []uint64{0, 3, 2} {
-		u, err := c.Usage(uint32(n))
+		u, err := c.Reader().Usage(uint32(n))
 		require.NoError(t, err)
 		require.Equal(t, end, u.End)
 	}
@@ -190,8 +189,8 @@ func TestMalformed(t *testing.T) {
 func TestConvertedLog(t *testing.T) {
 	c := New(20, DefaultPolicy)
 	c.ResetWithDefault(storage.Place{Index: 9, Offset: 108}, Usage{40, 108, 5000})
-	require.True(t, c.Complete())
-	u, err := c.Usage(0)
+	require.True(t, c.Reader().Complete())
+	u, err := c.Reader().Usage(0)
 	require.NoError(t, err)
 	require.Equal(t, Usage{40, 108, 5000}, u)
 	require.ErrorIs(t, c.Skip(&storage.Entry{Index: 10, Body: batch.AppendTable(nil, []batch.Row{{Offset: 107, Count: 5}})}), ErrMalformed)
@@ -201,7 +200,7 @@ func TestConvertedLog(t *testing.T) {
 	appendTo(t, c, 0, 1)
 	c.Commit(12)
 	for partition, end := range []uint64{111, 4} {
-		u, err := c.Usage(uint32(partition))
+		u, err := c.Reader().Usage(uint32(partition))
 		require.NoError(t, err)
 		require.Equal(t, end, u.End)
 	}
@@ -213,7 +212,7 @@ func TestBusiest(t *testing.T) {
 	e := appendTo(t, c, 1, 2, 2, 2, 3)
 	c.Commit(e.Index)
 	start := time.Now().Add(time.Hour)
-	c.load.since, c.load.began = start, start
+	c.topics.load.since, c.topics.load.began = start, start
 	size := uint64(len(e.Body)-batch.TableBytes(5)) / 5
 	rate := func(records int, seconds float64) (float64, float64) {
 		return float64(records) / seconds, float64(records) * float64(size) / seconds
@@ -223,16 +222,16 @@ func TestBusiest(t *testing.T) {
 		l.RecordsPerSecond, l.BytesPerSecond = rate(lately, seconds)
 		return l
 	}
-	require.Equal(t, []Load{load("a", 4, 4, 2), load("b", 1, 1, 2)}, c.Busiest(2, start.Add(2*time.Second)))
-	require.Empty(t, c.Busiest(0, start))
+	require.Equal(t, []Load{load("a", 4, 4, 2), load("b", 1, 1, 2)}, c.Reader().Busiest(2, start.Add(2*time.Second)))
+	require.Empty(t, c.Reader().Busiest(0, start))
 	c.AdvanceLoad(start.Add(5 * time.Second))
 	e = appendTo(t, c, 3, 3, 3, 3, 2)
 	c.Commit(e.Index)
-	require.Equal(t, []Load{load("a", 5, 5, 8), load("b", 5, 5, 8), load("c", 0, 0, 1), load(Default, 0, 0, 1)}, c.Busiest(9, start.Add(8*time.Second)))
+	require.Equal(t, []Load{load("a", 5, 5, 8), load("b", 5, 5, 8), load("c", 0, 0, 1), load(Default, 0, 0, 1)}, c.Reader().Busiest(9, start.Add(8*time.Second)))
 	c.AdvanceLoad(start.Add(10 * time.Second))
-	require.Equal(t, []Load{load("b", 5, 4, 10)}, c.Busiest(1, start.Add(15*time.Second)))
+	require.Equal(t, []Load{load("b", 5, 4, 10)}, c.Reader().Busiest(1, start.Add(15*time.Second)))
 	c.AdvanceLoad(start.Add(15 * time.Second))
-	require.Equal(t, []Load{load("a", 5, 0, 1), load("b", 5, 0, 1)}, c.Busiest(2, start.Add(20*time.Second)))
+	require.Equal(t, []Load{load("a", 5, 0, 1), load("b", 5, 0, 1)}, c.Reader().Busiest(2, start.Add(20*time.Second)))
 }
 
 // TestReaders calls all methods for readers while the catalog changes. It is for the race detector.
@@ -243,23 +242,23 @@ func TestReaders(t *testing.T) {
 	for i := range 4 {
 		readers.Go(func() {
 			for ctx.Err() == nil {
-				if topic, ok := c.Lookup("a"); ok {
+				if topic, ok := c.Reader().Lookup("a"); ok {
 					for _, n := range topic.Partitions {
-						_, _ = c.Usage(n)
+						_, _ = c.Reader().Usage(n)
 					}
 				}
-				for _, topic := range c.List("", 10) {
+				for _, topic := range c.Reader().List("", 10) {
 					_ = topic.Partitions[len(topic.Partitions)-1]
 				}
-				c.Counts()
-				c.Complete()
-				c.Busiest(3, time.Now())
-				c.Policy(uint32(i))
-				c.Settings("a")
-				c.Policies()
-				c.Oversized(retentionBytes)
-				c.OlderThan(c.Limits().Time, 10)
-				_ = c.Wait(ctx, at(uint32(i), uint64(i)), at(uint32(i/2), math.MaxUint64))
+				c.Reader().Counts()
+				c.Reader().Complete()
+				c.Reader().Busiest(3, time.Now())
+				c.Reader().Policy(uint32(i))
+				c.Reader().Settings("a")
+				c.Reader().Policies()
+				c.Reader().Oversized(retentionBytes)
+				c.Reader().Clock().OlderThan(int64(c.Reader().Watermarks().Applied), 10)
+				_ = c.Reader().Wait(ctx, at(uint32(i), uint64(i)), at(uint32(i/2), math.MaxUint64))
 			}
 		})
 	}
@@ -278,7 +277,7 @@ func TestReaders(t *testing.T) {
 		e := appendTo(t, c, 0, 0)
 		c.Commit(e.Index)
 		change(t, c, changeOf(Alter, name, 0, []SettingValue{set(RetentionBytes, fmt.Sprint(i))}))
-		applyControl(t, c, EncodeMark(Limits{Time: int64(i)}))
+		applyControl(t, c, ClockEntry{Latest: int64(i)}.Encode())
 		applyControl(t, c, EncodeStarts([]Start{{0, uint64(i)}}))
 		change(t, c, changeOf(Delete, name, 0, nil))
 		c.AdvanceLoad(time.Now().Add(time.Duration(i) * loadPeriod))

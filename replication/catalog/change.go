@@ -92,22 +92,22 @@ func CheckName(name string) error {
 // The change is in flight until the entry was added, or until [Catalog.ForgetReserved]. Only one may be in flight, and
 // earlier ones must be committed.
 func (c *Catalog) Change(changes []Change) (body []byte, errs []error) {
-	body, deleting, errs := c.encodeChanges(changes, added, &c.added)
-	c.setAdded(deleting, false)
-	c.changing, c.deleting = body != nil, deleting
+	body, deleting, errs := c.encodeChanges(changes, added, c.topics.summary.added())
+	c.topics.setAllAdded(deleting, false)
+	c.topics.changing, c.topics.deleting = body != nil, deleting
 	return body, errs
 }
 
 // Check returns the errors that [Catalog.Change] would return if no entry were in flight. It changes nothing.
-func (c *Catalog) Check(changes []Change) []error {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	_, _, errs := c.encodeChanges(changes, applied, &c.applied)
+func (r *Reader) Check(changes []Change) []error {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	_, _, errs := r.encodeChanges(changes, applied, &r.topics.summary.committed)
 	return errs
 }
 
 // encodeChanges checks changes against a view and its summary. deleting has the partitions that the valid ones delete.
-func (c *Catalog) encodeChanges(changes []Change, in views, state *summary) (body []byte, deleting []uint32, errs []error) {
+func (s *tables) encodeChanges(changes []Change, in views, state *topicSummary) (body []byte, deleting []uint32, errs []error) {
 	errs = make([]error, len(changes))
 	order := make([]int, len(changes)) // sorted by name, as in the entry
 	for i := range order {
@@ -118,16 +118,16 @@ func (c *Catalog) encodeChanges(changes []Change, in views, state *summary) (bod
 	var last *Change // the last valid one
 	for _, i := range order {
 		ch := &changes[i]
-		first, more, err := c.checkChange(ch, in, partitions, next)
+		first, more, err := s.checkChange(ch, in, partitions, next)
 		var old, change settings
 		if err == nil && ch.Op != Create {
-			old = c.policies.settings(first)
+			old = s.topics.policies.settings(first)
 		}
 		if err == nil && ch.Import {
 			err = old.checkImport(ch)
 		}
 		if err == nil && ch.Op != Delete && ch.Op != Grow {
-			change, err = old.resolve(ch, ch.Op != Create && c.hasObjects(c.topics.numbers(first, in)), c.policies.defaults)
+			change, err = old.resolve(ch, ch.Op != Create && s.objects.hasObjects(s.topics.numbers(first, in)), s.topics.policies.defaults)
 		}
 		if err == nil && last != nil && last.Name == ch.Name {
 			err = fmt.Errorf("%w: %q: only one change of a topic is possible at a time", ErrInvalid, ch.Name)
@@ -149,7 +149,7 @@ func (c *Catalog) encodeChanges(changes []Change, in views, state *summary) (bod
 		case Create:
 			change = old.with(change) // a new topic has no settings to remove
 		case Delete:
-			deleting = append(deleting, c.topics.numbers(first, in)...)
+			deleting = append(deleting, s.topics.numbers(first, in)...)
 		}
 		if op == Grow && more == 0 || op == Alter && old.with(change) == old {
 			continue
@@ -164,19 +164,19 @@ func (c *Catalog) encodeChanges(changes []Change, in views, state *summary) (bod
 
 // checkChange returns the first partition of the topic, if it exists, and how many partitions the change adds. All
 // topics together have this number of partitions now, and next is the number of the next new one.
-func (c *Catalog) checkChange(ch *Change, in views, partitions int, next uint64) (first uint32, more int, err error) {
+func (s *tables) checkChange(ch *Change, in views, partitions int, next uint64) (first uint32, more int, err error) {
 	if err := CheckName(ch.Name); err != nil {
 		return 0, 0, err
 	}
 	if strings.ContainsAny(ch.Name, level2Characters) {
-		if err := c.applied.level.Require(2, "this name"); err != nil {
+		if err := s.log.state.committed.level.Require(2, "this name"); err != nil {
 			return 0, 0, fmt.Errorf("%w: %q: %w", ErrInvalid, ch.Name, err)
 		}
 	}
-	first, found := c.topics.find(ch.Name, in)
+	first, found := s.topics.find(ch.Name, in)
 	old := 0
 	if found {
-		old = len(c.topics.numbers(first, in))
+		old = len(s.topics.numbers(first, in))
 	}
 	more = int(ch.Partitions) - old
 	switch {
@@ -184,7 +184,7 @@ func (c *Catalog) checkChange(ch *Change, in views, partitions int, next uint64)
 		return 0, 0, fmt.Errorf("%w: %q: unknown operation %d", ErrInvalid, ch.Name, ch.Op)
 	case ch.Op == Create && found:
 		return 0, 0, fmt.Errorf("%w: %q", ErrExists, ch.Name)
-	case ch.Op != Create && ch.ID != (TopicID{}) && (!found || ch.ID != c.topicID(first)):
+	case ch.Op != Create && ch.ID != (TopicID{}) && (!found || ch.ID != s.topics.topicID(first)):
 		return 0, 0, fmt.Errorf("%w: %q with this id", ErrOtherID, ch.Name)
 	case ch.Op != Create && !found:
 		return 0, 0, fmt.Errorf("%w: %q", ErrUnknown, ch.Name)
@@ -198,8 +198,8 @@ func (c *Catalog) checkChange(ch *Change, in views, partitions int, next uint64)
 		return 0, 0, fmt.Errorf("%w: %q with a partition count of %d: 1 to %d are allowed", ErrCount, ch.Name, ch.Partitions, MaxPartitions)
 	case more < 0:
 		return 0, 0, fmt.Errorf("%w: %q with a partition count of %d: it has %d, and cannot shrink", ErrCount, ch.Name, ch.Partitions, old)
-	case partitions+more-c.sparePartitions(ch.Name) > c.maxPartitions:
-		return 0, 0, fmt.Errorf("%w: %q with a partition count of %d: all topics have %d, and at most %d are allowed", ErrPartitions, ch.Name, ch.Partitions, partitions, c.maxPartitions)
+	case partitions+more-s.topics.sparePartitions(ch.Name) > s.topics.maxPartitions:
+		return 0, 0, fmt.Errorf("%w: %q with a partition count of %d: all topics have %d, and at most %d are allowed", ErrPartitions, ch.Name, ch.Partitions, partitions, s.topics.maxPartitions)
 	case next+uint64(more) > math.MaxUint32:
 		return 0, 0, fmt.Errorf("%w: %q with a partition count of %d: the log has used all numbers of partitions", ErrInvalid, ch.Name, ch.Partitions)
 	}
@@ -208,43 +208,43 @@ func (c *Catalog) checkChange(ch *Change, in views, partitions int, next uint64)
 
 // KeepRoomFor names topics that may exceed the limit of all partitions by one each, so that other topics leave room for them. It must
 // be called before all other methods.
-func (c *Catalog) KeepRoomFor(topics []string) { c.reservedTopics = topics }
+func (c *Catalog) KeepRoomFor(topics []string) { c.topics.reservedTopics = topics }
 
 // sparePartitions returns by how many partitions a topic may exceed the limit of all partitions.
-func (c *Catalog) sparePartitions(name string) int {
-	if slices.Contains(c.reservedTopics, name) {
-		return len(c.reservedTopics)
+func (t *topicTable) sparePartitions(name string) int {
+	if slices.Contains(t.reservedTopics, name) {
+		return len(t.reservedTopics)
 	}
 	return 0
 }
 
 // forgetChange forgets the change in flight.
-func (c *Catalog) forgetChange() {
-	c.setAdded(c.deleting, true)
-	c.changing, c.deleting = false, nil
+func (t *topicTable) forgetChange() {
+	t.setAllAdded(t.deleting, true)
+	t.changing, t.deleting = false, nil
 }
 
-// setAdded changes whether partitions exist after all added entries.
-func (c *Catalog) setAdded(numbers []uint32, exist bool) {
+// setAllAdded changes whether partitions exist after all added entries.
+func (t *topicTable) setAllAdded(numbers []uint32, exist bool) {
 	if len(numbers) == 0 {
 		return
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	for _, n := range numbers {
-		c.topics.setAdded(n, exist)
+		t.setAdded(n, exist)
 	}
 }
 
 // addChange adds an entry that changes topics.
-func (c *Catalog) addChange(e *storage.Entry) error {
+func (t *topicTable) addChange(e *entry) error {
 	next, changes, err := parseChanges(e.Body)
 	if err != nil {
 		return err
 	}
-	c.forgetChange()
-	op, s := c.addControl(e.Index), &c.added
-	if next < s.nextPartition || next > s.nextPartition && s.complete {
+	t.forgetChange()
+	edit, s := t.edits.push(e, topicEdit{}), t.summary.change(e)
+	if next < s.nextPartition || next > s.nextPartition && !e.loading {
 		return fmt.Errorf("%w: new partition %d; the next one is %d", ErrMalformed, next, s.nextPartition)
 	}
 	var created []Topic
@@ -256,58 +256,58 @@ func (c *Catalog) addChange(e *storage.Entry) error {
 			next++
 		}
 		s.nextPartition = next
-		first, found := c.topics.find(ch.Name, added)
+		first, found := t.find(ch.Name, added)
 		if found == (ch.Op == Create) {
-			if !found && !s.complete {
+			if !found && e.loading {
 				continue // the next checkpoint has the topic
 			}
 			return fmt.Errorf("%w: operation %d of topic %q", ErrMalformed, ch.Op, ch.Name)
 		}
 		if ch.Op == Delete {
-			c.addDeletion(op, Topic{ch.Name, c.topics.numbers(first, added)})
+			t.addDeletion(e, edit, Topic{ch.Name, t.numbers(first, added)})
 			continue
 		}
 		if ch.Op == Alter {
-			s.altered = e.Index
+			s.alteredAt = e.Index
 			if ch.settings.compacts() {
-				s.limits.compact(e.Index)
+				e.enablesCompaction = true
 			}
-			op.altered = append(op.altered, alteration{first, c.topics.numbers(first, added), ch.settings})
+			edit.altered = append(edit.altered, alteration{first, t.numbers(first, added), ch.settings})
 			continue
 		}
-		if err := c.create(op, numbers, nil); err != nil {
+		if err := t.createPartitions(s, edit, numbers, nil); err != nil {
 			return err
 		}
 		if ch.Op == Create {
 			first = numbers[0]
 			created = append(created, Topic{ch.Name, numbers})
 		} else {
-			c.mu.Lock()
-			c.topics.grow(first, numbers)
-			c.mu.Unlock()
+			t.mu.Lock()
+			t.grow(first, numbers)
+			t.mu.Unlock()
 		}
 		if ch.Op == Grow || ch.settings != (settings{}) {
-			op.altered = append(op.altered, alteration{first, numbers, ch.settings})
+			edit.altered = append(edit.altered, alteration{first, numbers, ch.settings})
 		}
 	}
-	c.insert(created)
-	op.after = *s
+	t.insertTopics(s, created)
 	return nil
 }
 
 // addDeletion adds the deletion of a topic to an entry.
-func (c *Catalog) addDeletion(op *control, t Topic) {
-	c.setAdded(t.Partitions, false)
-	op.deleted = append(op.deleted, t.Partitions...)
-	op.dropped = append(op.dropped, t.Partitions[0])
-	if op.slots == nil {
-		op.slots = map[uint32]uint32{}
+func (t *topicTable) addDeletion(e *entry, edit *topicEdit, topic Topic) {
+	t.setAllAdded(topic.Partitions, false)
+	edit.deleted = append(edit.deleted, topic.Partitions...)
+	edit.dropped = append(edit.dropped, topic.Partitions[0])
+	if e.deletedSlots == nil {
+		e.deletedSlots = map[uint32]uint32{}
 	}
-	for i, n := range t.Partitions {
-		op.slots[n] = slot(t.Name, i)
+	for i, n := range topic.Partitions {
+		e.deletedSlots[n] = slot(topic.Name, i)
 	}
-	c.added.topics--
-	c.added.partitions -= len(t.Partitions)
+	s := t.summary.change(e)
+	s.topics--
+	s.partitions -= len(topic.Partitions)
 }
 
 // maxChangeBytes is an upper bound of what appendChange appends: a name, and a value for each setting.

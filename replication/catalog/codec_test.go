@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -17,7 +18,11 @@ var altered = settingsOf(set(RetentionMillis, "-1"), set(CleanupPolicy, "compact
 
 var goldenChanges = []loggedChange{{Delete, "clicks", 0, settings{}}, {Create, "orders", 4, settings{}}, {Grow, "users", 1, settings{}}, {Alter, "views", 0, altered}}
 
-var goldenLimits = Limits{Now: 1_800_000_004_000, Time: 1_800_000_005_000, Clean: 150, Tombstones: 100, CompactSince: 30, Moved: 180, Highest: 100, MovedSince: 30}
+var goldenClockEntry = ClockEntry{1_800_000_004_000, 1_800_000_005_000, watermark.Grant{Clean: 150, Tombstones: 100, Epoch: 30}}
+
+var goldenClock = clockState{1_800_000_004_000, 1_800_000_005_000, watermark.Limits{
+	Clean: 150, Tombstones: 100, Epoch: 30, LastRaise: watermark.Raise{Index: 180, Epoch: 30, Tombstones: 100},
+}}
 
 var update = flag.Bool("update", false, "write the golden files")
 
@@ -51,9 +56,9 @@ func goldenTransactions() *transactionState {
 
 func TestGolden(t *testing.T) {
 	changes := reencode(7, goldenChanges)
-	first := part{level: 1, nextPartition: 12, ids: idSpace{3, 1 << 42}, limits: goldenLimits,
+	first := part{level: 1, nextPartition: 12, ids: idSpace{3, 1 << 42}, clock: goldenClock,
 		ancestors: ancestors{{0x1122334455667789, 9}},
-		marks:     marks{{20, 1_800_000_000_000, 0, 0}, {180, 1_800_000_005_000, 5000, 100}}, topics: []partTopic{
+		timeline:  timeline{{20, 1_800_000_000_000, 0, 0}, {180, 1_800_000_005_000, 5000, 100}}, topics: []partTopic{
 			{Default, settings{}, []uint32{0}, []Usage{{400, 1000, 70000}}},
 			{"orders", settingsOf(set(RetentionMillis, "3600000")), []uint32{7, 8, 9, 10}, []Usage{{0, 300, 40000}, {}, {1, 1, 100}, {}}},
 		}}
@@ -63,9 +68,9 @@ func TestGolden(t *testing.T) {
 	aborted := New(1, DefaultPolicy)
 	aborted.transactions.restore(goldenTransactions())
 	for name, body := range map[string][]byte{"changes": changes, "first_part": first.encode(), "last_part": last.encode(),
-		"transactions": goldenTransactions().take(2, 1000), "forget": aborted.EncodeForget(200), "objects": goldenObjects(), "sweep": EncodeSweep(150),
+		"transactions": goldenTransactions().take(2, 1000), "forget": aborted.EncodeForget(200), "objects": goldenObjects(), "sweep": encodeSweep(150),
 		"bucket": goldenBucketState.appendTo([]byte{controlBucket}),
-		"level":  EncodeLevel(2), "id": New(1, DefaultPolicy).EncodeID(300), "mark": EncodeMark(goldenLimits), "starts": EncodeStarts([]Start{{7, 200}, {0, 400}, {7, 250}})} {
+		"level":  EncodeLevel(2), "id": New(1, DefaultPolicy).producers.encodeID(300), "mark": goldenClockEntry.Encode(), "starts": EncodeStarts([]Start{{7, 200}, {0, 400}, {7, 250}})} {
 		require.True(t, IsControl(body))
 		path := filepath.Join("testdata", "golden", name+".hex")
 		if *update {
@@ -119,14 +124,12 @@ func FuzzParsePart(f *testing.F) {
 	})
 }
 
-func FuzzParseMark(f *testing.F) {
-	f.Add(EncodeMark(goldenLimits)[1:])
+func FuzzParseClockEntry(f *testing.F) {
+	f.Add(goldenClockEntry.Encode()[1:])
 	f.Fuzz(func(t *testing.T, body []byte) {
-		body = append([]byte{controlMark}, body...)
-		if l, err := parseMark(body); err != nil {
-			require.ErrorIs(t, err, ErrMalformed)
-		} else {
-			require.Equal(t, body, EncodeMark(l), "there is only one encoding")
+		body = append([]byte{controlClock}, body...)
+		if e, ok := ParseClockEntry(body); ok {
+			require.Equal(t, body, e.Encode(), "there is only one encoding")
 		}
 	})
 }
@@ -149,7 +152,7 @@ func fuzzed(t testing.TB) (whole, part *Catalog) {
 	change(t, whole, changeOf(Create, "a", 2, nil), changeOf(Create, "b", 1, nil), changeOf(Create, "c", 3, nil))
 	whole.Commit(appendTo(t, whole, 0, 2, 3, 2).Index)
 	part.Reset(storage.Place{Index: 2, Offset: 4})
-	for _, body := range [][]byte{EncodeMark(Limits{Now: 900, Time: 1000, Clean: 2, Tombstones: 1}), EncodeStarts([]Start{{2, 1}})} {
+	for _, body := range [][]byte{ClockEntry{Earliest: 900, Latest: 1000, Grant: watermark.Grant{Clean: 2, Tombstones: 1}}.Encode(), EncodeStarts([]Start{{2, 1}})} {
 		applyControl(t, whole, body)
 		applyControl(t, part, body)
 	}
@@ -157,6 +160,12 @@ func fuzzed(t testing.TB) (whole, part *Catalog) {
 	applyControl(t, whole, body)
 	applyControl(t, part, body)
 	return whole, part
+}
+
+// addedState returns the versioned values of all tables after the added entries.
+func addedState(c *Catalog) []any {
+	return []any{*c.log.state.added(), *c.topics.summary.added(), *c.clock.state.added(), *c.transactions.forgottenUpTo.added(),
+		*c.producers.ids.added(), *c.bucket.added(), c.Grown()}
 }
 
 // FuzzAdd adds two entries with any bodies. An entry that is rejected must have no effect.
@@ -168,9 +177,9 @@ func FuzzAdd(f *testing.F) {
 	e := appendTo(f, whole, 2, 3)
 	f.Add(body, e.Body)
 	f.Add(goldenTransactions().take(2, 1000), body)
-	f.Add(appendObject([]byte{controlObjects}, objectOf(2, 0, 1)), EncodeSweep(2))
+	f.Add(appendObject([]byte{controlObjects}, objectOf(2, 0, 1)), encodeSweep(2))
 	f.Add([]byte{controlForget, 1}, tableOf(whole, placed{2, markerBatch(Marker{Begin, 3, 1})}))
-	f.Add(EncodeMark(Limits{Now: 2000, Time: 2000, Clean: 2, Tombstones: 1}), EncodeStarts([]Start{{1, 1}, {2, 9}}))
+	f.Add(ClockEntry{Earliest: 2000, Latest: 2000, Grant: watermark.Grant{Clean: 2, Tombstones: 1}}.Encode(), EncodeStarts([]Start{{1, 1}, {2, 9}}))
 	f.Fuzz(func(t *testing.T, one, two []byte) {
 		whole, part := fuzzed(t)
 		for _, c := range []*Catalog{whole, part} {
@@ -181,20 +190,20 @@ func FuzzAdd(f *testing.F) {
 					}
 				}
 				for _, kind := range []storage.Kind{storage.KindControl, storage.KindBatches, storage.KindData} {
-					before, topics := c.added, c.List("", 100)
+					before, topics := addedState(c), c.Reader().List("", 100)
 					e := storage.NewEntry(c.Next(), 1, kind, body)
 					if err := c.Add(&e, 4); err != nil {
-						require.Equal(t, before, c.added)
+						require.Equal(t, before, addedState(c))
 						require.Equal(t, e.Index, c.Next())
-						require.Equal(t, topics, c.List("", 100))
+						require.Equal(t, topics, c.Reader().List("", 100))
 					}
 				}
 			}
 			c.Truncate(c.Next() - 1)
 			c.Commit(c.Next())
-			for _, topic := range c.List("", 100) {
+			for _, topic := range c.Reader().List("", 100) {
 				for _, n := range topic.Partitions {
-					u, err := c.Usage(n)
+					u, err := c.Reader().Usage(n)
 					require.NoError(t, err)
 					require.LessOrEqual(t, u.Start, u.End)
 				}

@@ -38,7 +38,7 @@ func (t *settingTable) setImport(ch *Change, old *settingTable) (err error) {
 		t[importSource], err = SettingValue{Setting: importSource, Value: ch.Source}.Normalize()
 	case ch.Import && old[importEnd].Setting == 0:
 		t[importEnd], err = SettingValue{Setting: importEnd, Value: strconv.FormatUint(ch.LogEnd, 10)}.Normalize()
-		if t[CleanupPolicy].Setting == 0 { // setting it to compact again restarts the ages of tombstones: see Limits.Tombstones
+		if t[CleanupPolicy].Setting == 0 { // setting it to compact again restarts the ages of tombstones: see watermark.Limits.Epoch
 			t[CleanupPolicy] = old[CleanupPolicy]
 		}
 	}
@@ -48,14 +48,14 @@ func (t *settingTable) setImport(ch *Change, old *settingTable) (err error) {
 // CheckImported returns nil if the leader may append an imported batch to a partition now. Otherwise it returns [ErrChanging], or
 // [ErrNotImporting].
 func (c *Catalog) CheckImported(partition uint32) error {
-	changing := c.SettingsIndex() != c.applied.altered
+	changing := c.SettingsIndex() != c.topics.summary.committed.alteredAt
 	if planted.Bug("import during change") {
 		changing = false
 	}
 	switch {
 	case changing: // the change may finish the import
 		return ErrChanging
-	case !c.policies.policy(partition).Importing:
+	case !c.topics.policies.policy(partition).Importing:
 		return ErrNotImporting
 	}
 	return nil
@@ -63,31 +63,31 @@ func (c *Catalog) CheckImported(partition uint32) error {
 
 // mayHaveGaps reports whether the next batch of a partition may begin after its end. The settings of a partition are known only when its
 // creation is applied.
-func (c *Catalog) mayHaveGaps(number uint32, p *partition) bool {
-	return p.exists&applied == 0 || c.policies.policy(number).Importing
+func (t *topicTable) mayHaveGaps(number uint32, p *partition) bool {
+	return p.exists&applied == 0 || t.policies.policy(number).Importing
 }
 
-// ImportSource returns the source from which a topic is or was imported, or "". It is for readers.
-func (c *Catalog) ImportSource(topic string) (source string, importing bool) {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	first, exists := c.topics.find(topic, applied)
+// ImportSource returns the source from which a topic is or was imported, or "".
+func (r *Reader) ImportSource(topic string) (source string, importing bool) {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	first, exists := r.topics.find(topic, applied)
 	if !exists {
 		return "", false
 	}
-	for v := range c.policies.settings(first).all() {
+	for v := range r.topics.policies.settings(first).all() {
 		if v.Setting == importSource {
 			source = v.Value
 		}
 	}
-	return source, c.policies.policy(first).Importing
+	return source, r.topics.policies.policy(first).Importing
 }
 
-// Imported returns the partitions of the topics that are or were imported, in ascending order. It is for readers.
-func (c *Catalog) Imported() (partitions []uint32) {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	for n, t := range c.policies.of {
+// Imported returns the partitions of the topics that are or were imported, in ascending order.
+func (r *Reader) Imported() (partitions []uint32) {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	for n, t := range r.topics.policies.of {
 		if t.Importing || t.ImportEnd > 0 {
 			partitions = append(partitions, n)
 		}

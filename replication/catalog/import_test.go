@@ -17,7 +17,6 @@ import (
 var (
 	beginImport  = Change{Op: Create, Name: "a", Partitions: 1, Import: true, Source: "kafka/1"}
 	finishImport = Change{Op: Alter, Name: "a", Import: true, LogEnd: 70}
-	abortImport  = Change{Op: Delete, Name: "a", Import: true}
 )
 
 // addAt adds a batch of one record at an offset of partition 1, without a commit.
@@ -33,52 +32,6 @@ func refusalOf(c *Catalog, ch Change) error {
 	defer c.ForgetReserved()
 	_, errs := c.Change([]Change{ch})
 	return errs[0]
-}
-
-// requireImport checks the state of topic "a", also in a catalog that begins at a checkpoint.
-func requireImport(t *testing.T, c *Catalog, importing bool, end uint64) {
-	t.Helper()
-	for _, c := range []*Catalog{c, (&producerLog{t, c}).reloaded().Catalog} {
-		source, got := c.ImportSource("a")
-		p, _, _ := c.Policy(1)
-		require.Equal(t, []any{"kafka/1", importing, importing, end}, []any{source, got, p.Importing, p.ImportEnd})
-		require.Equal(t, []uint32{1}, c.Imported())
-		values, _ := c.Settings("a")
-		require.Empty(t, values)
-	}
-}
-
-func TestImportIsFinished(t *testing.T) {
-	c, replace := New(20, DefaultPolicy), Change{Op: Replace, Name: "a"}
-	change(t, c, beginImport)
-	require.NoError(t, c.CheckImported(1))
-	require.ErrorIs(t, c.CheckImported(0), ErrNotImporting)
-	change(t, c, Change{Op: Alter, Name: "a", Settings: []SettingValue{set(RetentionMillis, "5")}})
-	change(t, c, replace)
-	requireImport(t, c, true, 0)
-
-	body, _ := c.Change([]Change{finishImport})
-	require.ErrorIs(t, c.CheckImported(1), ErrChanging)
-	applyControl(t, c, body)
-	require.ErrorIs(t, c.CheckImported(1), ErrNotImporting)
-	require.ErrorIs(t, addAt(c, 1), ErrMalformed)
-	require.ErrorIs(t, refusalOf(c, abortImport), ErrNotImporting)
-	for _, ch := range []Change{{Op: Alter, Name: "a", Import: true, LogEnd: 99}, replace} {
-		body, errs := c.Change([]Change{ch})
-		require.NoError(t, errs[0])
-		require.Nil(t, body, "nothing changes")
-	}
-	requireImport(t, c, false, 70)
-}
-
-func TestImportIsAborted(t *testing.T) {
-	c := New(20, DefaultPolicy)
-	change(t, c, beginImport)
-	change(t, c, abortImport)
-	require.Empty(t, c.Imported())
-	change(t, c, Change{Op: Create, Name: "a", Partitions: 1})
-	require.ErrorIs(t, refusalOf(c, abortImport), ErrNotImporting)
-	require.ErrorIs(t, refusalOf(c, finishImport), ErrNotImporting)
 }
 
 func TestClientsCannotSetImports(t *testing.T) {
@@ -110,13 +63,13 @@ func TestImportedGaps(t *testing.T) {
 	require.NoError(t, addAt(c, 1e12+5))
 	c.Commit(c.Next() - 1)
 	for _, c := range []*Catalog{c, (&producerLog{t, c}).reloaded().Catalog} {
-		u, err := c.Usage(1)
+		u, err := c.Reader().Usage(1)
 		require.NoError(t, err)
 		require.EqualValues(t, 1e12+6, u.End)
 	}
-	require.Equal(t, 0.2, c.Busiest(1, now.Add(2*loadPeriod))[0].RecordsPerSecond, "gaps are not records")
+	require.Equal(t, 0.2, c.Reader().Busiest(1, now.Add(2*loadPeriod))[0].RecordsPerSecond, "gaps are not records")
 	c.AdvanceLoad(now.Add(2 * loadPeriod))
-	require.Equal(t, 0.2, c.Busiest(1, now.Add(3*loadPeriod))[0].RecordsPerSecond, "nor in the previous period")
+	require.Equal(t, 0.2, c.Reader().Busiest(1, now.Add(3*loadPeriod))[0].RecordsPerSecond, "nor in the previous period")
 }
 
 func TestGoldenImport(t *testing.T) {

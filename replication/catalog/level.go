@@ -3,8 +3,6 @@ package catalog
 import (
 	"errors"
 	"fmt"
-
-	"github.com/zue-log/zue/storage"
 )
 
 // Level is a format level: it says which formats a log may have. docs/explanations/levels.md has the rules.
@@ -42,18 +40,12 @@ func LevelIn(body []byte) Level {
 	return 0
 }
 
-// addLevel adds an entry that raises the level.
-func (c *Catalog) addLevel(e *storage.Entry) error {
-	if len(e.Body) != 2 {
-		return fmt.Errorf("%w: format level", ErrMalformed)
-	}
-	c.added.level = max(c.added.level, LevelIn(e.Body))
-	c.addControl(e.Index)
-	return nil
+// Level returns the committed level of the log. It may be 0 while the catalog is incomplete.
+func (r *Reader) Level() Level {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	return r.log.state.committed.level
 }
-
-// Level returns the committed level of the log. It may be 0 while the catalog is incomplete. It is for readers.
-func (c *Catalog) Level() Level { return c.committed().level }
 
 // Require returns an error that wraps [ErrLevel] if a feature needs a higher level than l.
 func (l Level) Require(needed Level, feature string) error {

@@ -49,17 +49,17 @@ func (l *load) add(number uint32, p *partition, skipped uint64) {
 func (c *Catalog) ExcludeFromLoad(index uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.load = load{period: c.load.period + 1, since: c.load.since, began: c.load.began, replayedIndex: index}
+	c.topics.load = load{period: c.topics.load.period + 1, since: c.topics.load.since, began: c.topics.load.began, replayedIndex: index}
 }
 
 // AdvanceLoad begins a new period of the load if the current one is over. Call it at least every few seconds.
 func (c *Catalog) AdvanceLoad(now time.Time) {
-	if now.Sub(c.load.began) < loadPeriod {
+	if now.Sub(c.topics.load.began) < loadPeriod {
 		return
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	l := &c.load
+	l := &c.topics.load
 	l.period++
 	l.previous, l.active = l.active, nil
 	l.previousGaps, l.gaps = l.gaps, nil
@@ -87,10 +87,10 @@ const busiestAtOnce = 1000
 
 // Busiest returns at most n topics, sorted by their bytes per second, and then by their bytes. It looks at all
 // partitions: 100,000 take a few milliseconds.
-func (c *Catalog) Busiest(n int, now time.Time) []Load {
-	c.mu.RLock()
-	l := c.load // the lists only grow
-	c.mu.RUnlock()
+func (r *Reader) Busiest(n int, now time.Time) []Load {
+	r.mu.RLock()
+	l := r.topics.load // the lists only grow
+	r.mu.RUnlock()
 	before := map[uint32]appended{} // at the start of the previous period
 	for _, used := range [][]usedPartition{l.active, l.previous} {
 		for _, u := range used {
@@ -105,15 +105,15 @@ func (c *Catalog) Busiest(n int, now time.Time) []Load {
 	seconds := max(now.Sub(l.since), time.Second).Seconds()
 	busiest := make([]Load, 0, n+1)
 	for last, more := "", true; more; {
-		c.mu.RLock()
-		at := c.topics.after(last)
-		end := min(at+busiestAtOnce, len(c.topics.sorted))
+		r.mu.RLock()
+		at := r.topics.after(last)
+		end := min(at+busiestAtOnce, len(r.topics.sorted))
 		for ; at < end; at++ {
-			l, exists := c.topics.load(at, before, seconds)
+			l, exists := r.topics.loadOf(at, before, seconds)
 			if !exists || len(busiest) == n && (n == 0 || !l.busier(&busiest[n-1])) {
 				continue
 			}
-			l.Name = string(c.topics.name(at))
+			l.Name = string(r.topics.name(at))
 			i := len(busiest)
 			for i > 0 && l.busier(&busiest[i-1]) {
 				i--
@@ -121,17 +121,17 @@ func (c *Catalog) Busiest(n int, now time.Time) []Load {
 			busiest = slices.Insert(busiest, i, l)
 			busiest = busiest[:min(n, len(busiest))]
 		}
-		if more = end < len(c.topics.sorted); more {
-			last = string(c.topics.name(end - 1))
+		if more = end < len(r.topics.sorted); more {
+			last = string(r.topics.name(end - 1))
 		}
-		c.mu.RUnlock()
+		r.mu.RUnlock()
 	}
 	return busiest
 }
 
-// load returns the load of the topic at this position, without its name. before has the usage of partitions at a time
+// loadOf returns the load of the topic at this position, without its name. before has the usage of partitions at a time
 // that was this many seconds ago, unless it is still the same.
-func (s *topics) load(at int, before map[uint32]appended, seconds float64) (l Load, exists bool) {
+func (s *topicIndex) loadOf(at int, before map[uint32]appended, seconds float64) (l Load, exists bool) {
 	first := s.sorted[at].first
 	numbers := s.grown[first]
 	if numbers == nil {

@@ -12,17 +12,18 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
 
 // model is a simple catalog. It is built by applying all entries from the first one on.
 type model struct {
-	topics    map[string][]uint32
-	usage     map[uint32]Usage
-	settings  map[string]map[Setting]string // of topics that have some
-	limits    Limits
-	marks     []mark
+	topics   map[string][]uint32
+	usage    map[uint32]Usage
+	settings map[string]map[Setting]string // of topics that have some
+	clockState
+	marks     []point
 	next      uint32
 	keep      uint64
 	firstPart uint64
@@ -125,7 +126,7 @@ func (m *model) policy(name string) Policy {
 }
 
 // olderThan is the rule of Catalog.OlderThan, without limits.
-func (m *model) olderThan(now, age int64) (found mark) {
+func (m *model) olderThan(now, age int64) (found point) {
 	for _, mark := range m.marks {
 		if mark.time <= now && mark.time > now-age {
 			break
@@ -139,7 +140,7 @@ func (m *model) olderThan(now, age int64) (found mark) {
 
 // compacts is called when the entry with this index makes a topic compacted.
 func (m *model) compacts(index uint64) {
-	m.limits.Tombstones, m.limits.CompactSince = 0, index
+	m.limits.Tombstones, m.limits.Epoch = 0, index
 	for i := range m.marks {
 		m.marks[i].tombstones = 0
 	}
@@ -176,7 +177,7 @@ var testPolicy = Policy{RetentionMillis: 7, RetentionBytes: -1, Delete: true, De
 
 func (h *history) newCatalog() *Catalog {
 	c := New(testPartitions, testPolicy)
-	c.maxProducers = h.limit
+	c.producers.maxPairs = h.limit
 	c.Reset(storage.Place{})
 	return c
 }
@@ -348,21 +349,21 @@ func (h *history) appendStarts() {
 var someTimes = []int64{math.MinInt64, -1, 0, 5, 1000, 1010, 1020, 1030, 1040, 9000, math.MaxInt64}
 
 func (h *history) appendMark() {
-	l := Limits{Time: someTimes[h.rng.IntN(len(someTimes))], Clean: h.rng.Uint64N(100), Tombstones: h.rng.Uint64N(100)}
-	if l.Now = l.Time; l.Now > 0 {
-		l.Now -= h.rng.Int64N(3)
+	l := ClockEntry{Latest: someTimes[h.rng.IntN(len(someTimes))], Grant: watermark.Grant{Clean: h.rng.Uint64N(100), Tombstones: h.rng.Uint64N(100)}}
+	if l.Earliest = l.Latest; l.Earliest > 0 {
+		l.Earliest -= h.rng.Int64N(3)
 	}
-	if l.CompactSince = h.model(h.last()).limits.CompactSince; h.rng.IntN(5) == 0 {
-		l.CompactSince = 1 // the leader did not know the last change yet
+	if l.Epoch = h.model(h.last()).limits.Epoch; h.rng.IntN(5) == 0 {
+		l.Epoch = 1 // the leader did not know the last change yet
 	}
 	index := h.last() + 1
-	h.append(storage.KindControl, EncodeMark(l), 0, func(m *model) {
-		m.limits.Now, m.limits.Time, m.limits.Clean = l.Now, l.Time, max(l.Clean, m.limits.Clean)
-		if l.CompactSince == m.limits.CompactSince && l.Tombstones > m.limits.Tombstones {
-			m.limits.Tombstones, m.limits.Moved, m.limits.MovedSince = l.Tombstones, index, l.CompactSince
-			m.limits.Highest = max(m.limits.Highest, l.Tombstones)
+	h.append(storage.KindControl, l.Encode(), 0, func(m *model) {
+		m.earliest, m.latest, m.limits.Clean = l.Earliest, l.Latest, max(l.Clean, m.limits.Clean)
+		if l.Epoch == m.limits.Epoch && l.Tombstones > m.limits.Tombstones {
+			m.limits.Tombstones, m.limits.LastRaise.Index, m.limits.LastRaise.Epoch = l.Tombstones, index, l.Epoch
+			m.limits.LastRaise.Tombstones = max(m.limits.LastRaise.Tombstones, l.Tombstones)
 		}
-		m.marks = append(m.marks, mark{index: index, time: l.Time, tombstones: m.limits.Tombstones})
+		m.marks = append(m.marks, point{index: index, time: l.Latest, tombstones: m.limits.Tombstones})
 	})
 }
 
@@ -402,7 +403,7 @@ func (h *history) commit() {
 // compare compares what readers of a catalog see after committed, and what the leader sees at the end of the log.
 func (h *history) compare(c *Catalog, committed uint64) {
 	m := h.model(committed)
-	require.True(h, c.Complete())
+	require.True(h, c.Reader().Complete())
 	var topics []Topic
 	policies := []Policy{testPolicy}
 	for _, name := range slices.Sorted(maps.Keys(m.topics)) {
@@ -410,28 +411,28 @@ func (h *history) compare(c *Catalog, committed uint64) {
 			policies = append(policies, p)
 		}
 		topics = append(topics, Topic{name, m.topics[name]})
-		found, ok := c.Lookup(name)
+		found, ok := c.Reader().Lookup(name)
 		require.True(h, ok)
 		require.Equal(h, topics[len(topics)-1], found)
 		h.compareSettings(c, m, name)
 	}
-	require.ElementsMatch(h, policies, c.Policies())
-	require.Equal(h, m.limits, c.Limits())
+	require.ElementsMatch(h, policies, c.Reader().Policies())
+	require.Equal(h, m.clockState, c.clock.state.committed)
 	for _, now := range someTimes[2:] {
 		for _, age := range []int64{0, 10, 25, 1000} {
 			want := m.olderThan(now, age)
-			require.Equal(h, want.index, c.OlderThan(now, age), "now %d, age %d", now, age)
-			require.Equal(h, want.tombstones, c.Tombstones(now, age), "now %d, age %d", now, age)
+			require.Equal(h, want.index, c.Reader().Clock().OlderThan(now, age), "now %d, age %d", now, age)
+			require.Equal(h, want.tombstones, c.Reader().Clock().PermittedTombstones(now, age), "now %d, age %d", now, age)
 		}
 	}
-	require.Equal(h, topics, c.List("", 100))
-	_, ok := c.Lookup("unknown")
+	require.Equal(h, topics, c.Reader().List("", 100))
+	_, ok := c.Reader().Lookup("unknown")
 	require.False(h, ok)
-	n, partitions := c.Counts()
+	n, partitions := c.Reader().Counts()
 	require.Equal(h, []int{len(m.topics), len(m.usage)}, []int{n, partitions})
 	end := h.model(h.last())
 	for n := range max(m.next, end.next) + 2 {
-		u, err := c.Usage(n)
+		u, err := c.Reader().Usage(n)
 		want, exists := m.usage[n]
 		require.Equal(h, exists, err == nil)
 		require.Equal(h, want, u)
@@ -440,24 +441,24 @@ func (h *history) compare(c *Catalog, committed uint64) {
 		require.Equal(h, exists, err == nil)
 		require.Equal(h, want.End, offset)
 	}
-	require.Equal(h, end.next, c.added.nextPartition)
+	require.Equal(h, end.next, c.topics.summary.added().nextPartition)
 }
 
 // compareSettings compares the settings and starts of a topic.
 func (h *history) compareSettings(c *Catalog, m *model, name string) {
-	values, exists := c.Settings(name)
+	values, exists := c.Reader().Settings(name)
 	require.True(h, exists)
 	require.Len(h, values, len(m.settings[name]))
 	for _, v := range values {
 		require.Equal(h, m.settings[name][v.Setting], v.Value)
 	}
 	for _, n := range m.topics[name] {
-		p, start, exists := c.Policy(n)
+		p, start, exists := c.Reader().Policy(n)
 		require.True(h, exists)
 		require.Equal(h, m.policy(name), p)
 		require.Equal(h, m.usage[n].Start, start)
-		require.Contains(h, c.Policies(), p)
-		require.Equal(h, p.RetentionBytes >= 0 && m.usage[n].Bytes > uint64(p.RetentionBytes), slices.Contains(c.Oversized(retentionBytes), n))
+		require.Contains(h, c.Reader().Policies(), p)
+		require.Equal(h, p.RetentionBytes >= 0 && m.usage[n].Bytes > uint64(p.RetentionBytes), slices.Contains(c.Reader().Oversized(retentionBytes), n))
 	}
 }
 
@@ -472,7 +473,7 @@ func (h *history) compareProducers(c *Catalog) {
 		}
 		if p.n == 0 {
 			require.Greater(h, len(m.producers), h.limit)
-			position, _ := c.position(k.id)
+			position, _ := c.producers.position(k.id)
 			require.Less(h, position, c.producers.floor(k))
 			h.stats["forgotten"]++
 			continue
@@ -509,13 +510,13 @@ func (h *history) replay() {
 	c.Commit(h.last())
 	m := h.model(h.last())
 	if from > 0 && !(from <= 1 && place.Offset == 0) && m.keep <= from {
-		require.False(h, c.Complete())
+		require.False(h, c.Reader().Complete())
 		h.stats["incomplete"]++
-		for _, t := range c.List("", 100) {
+		for _, t := range c.Reader().List("", 100) {
 			require.Equal(h, m.topics[t.Name], t.Partitions)
 			h.compareSettings(c, m, t.Name)
 			for _, n := range t.Partitions {
-				u, err := c.Usage(n)
+				u, err := c.Reader().Usage(n)
 				require.NoError(h, err)
 				require.Equal(h, m.usage[n], u)
 			}
@@ -537,7 +538,7 @@ func TestHistory(t *testing.T) {
 		h := &history{T: t, rng: rng, limit: 3 + rng.IntN(40), stats: stats}
 		h.c = h.newCatalog()
 		h.append(storage.KindControl, []byte{1}, 0, func(*model) {}) // stands for the founders, or changes the membership
-		h.append(storage.KindControl, h.c.EncodeID(testOrigin), 0, func(*model) {})
+		h.append(storage.KindControl, h.c.producers.encodeID(testOrigin), 0, func(*model) {})
 		h.committed = 2
 		h.c.Commit(2)
 		for range 100 {

@@ -37,13 +37,13 @@ func propose(t *testing.T, c *Catalog, body []byte) storage.Entry {
 }
 
 func proposeObject(t *testing.T, c *Catalog, partition uint32, first, end uint64) storage.Entry {
-	body, err := c.EncodeObject(objectOf(partition, first, end))
+	body, err := c.objects.encodeObject(objectOf(partition, first, end))
 	require.NoError(t, err)
 	return propose(t, c, body)
 }
 
 func liveIDs(t *testing.T, c *Catalog) (ids []repository.TieredID) {
-	all, err := c.AllObjects()
+	all, err := c.Reader().Objects().AllLive()
 	require.NoError(t, err)
 	for _, o := range slices.Concat(all...) {
 		ids = append(ids, o.TieredID)
@@ -72,72 +72,14 @@ func TestTieringSettings(t *testing.T) {
 	} {
 		c, alter := tieredCatalog(t), changeOf(Alter, "a", 0, test.change)
 		if test.err != "" {
-			require.ErrorContains(t, c.Check([]Change{alter})[0], test.err)
+			require.ErrorContains(t, c.Reader().Check([]Change{alter})[0], test.err)
 			continue
 		}
 		change(t, c, alter)
-		p, _, _ := c.Policy(1)
+		p, _, _ := c.Reader().Policy(1)
 		require.Equal(t, test.want, p.Tiering, "%v", test.change)
 		require.Equal(t, !test.want.Enabled, p.DropsObjects())
 	}
-}
-
-func TestEncodeObject(t *testing.T) {
-	c := tieredCatalog(t)
-	refused := func(partition uint32, first, end uint64, why string) {
-		_, err := c.EncodeObject(objectOf(partition, first, end))
-		require.ErrorIs(t, err, ErrOrphan, why)
-	}
-	refused(0, 0, 5, "not tiered")
-	refused(3, 0, 5, "no such partition")
-	refused(1, 0, 0, "empty")
-	refused(1, 1, 5, "leaves a gap")
-	refused(1, 0, 11, "beyond the end")
-	proposeObject(t, c, 1, 0, 3)
-	refused(1, 0, 5, "overlaps an object in flight")
-	c.Commit(proposeObject(t, c, 1, 3, 5).Index)
-	refused(1, 4, 6, "overlaps an object")
-	applyControl(t, c, EncodeStarts([]Start{{1, 7}}))
-	refused(1, 8, 9, "leaves a gap after the start")
-	e := proposeObject(t, c, 1, 7, 9)
-	c.Truncate(e.Index)
-	proposeObject(t, c, 1, 6, 9)
-	for _, ch := range []Change{changeOf(Alter, "a", 0, []SettingValue{unset(RemoteStorage), set(RemoteDeleteOnDisable, "true")}), {Op: Delete, Name: "a"}} {
-		body, _ := c.Change([]Change{ch})
-		e := propose(t, c, body)
-		refused(2, 0, 5, "a change is in flight")
-		c.Truncate(e.Index)
-	}
-}
-
-func TestSweep(t *testing.T) {
-	c := tieredCatalog(t)
-	proposeObject(t, c, 1, 0, 3)
-	c.Commit(proposeObject(t, c, 1, 3, 6).Index)
-	ids := liveIDs(t, c)
-	unknown := func() []repository.TieredID {
-		found, err := c.Unknown(ids, c.Next()-1)
-		require.NoError(t, err)
-		return found
-	}
-	require.False(t, c.NeedsSweep(c.Next()))
-	applyControl(t, c, EncodeStarts([]Start{{1, 5}}))
-	require.Equal(t, ids[1:], liveIDs(t, c))
-	require.True(t, c.NeedsSweep(0))
-	stamp := c.Next()
-	for range 2 {
-		applyControl(t, c, EncodeSweep(stamp-1))
-		require.Empty(t, unknown(), "a base from before the stamp needs the object")
-		require.False(t, c.NeedsSweep(stamp-1))
-	}
-	change(t, c, Change{Op: Delete, Name: "a"})
-	applyControl(t, c, EncodeSweep(stamp))
-	require.Equal(t, ids[:1], unknown())
-	applyControl(t, c, EncodeSweep(c.Next()-1))
-	require.Equal(t, ids, unknown())
-	require.Zero(t, c.ObjectCount())
-	_, err := c.Unknown(ids, c.Next())
-	require.ErrorIs(t, err, ErrIncomplete)
 }
 
 // A catalog that begins at a checkpoint has the leader's live objects, although objects, trims and sweeps are in flight at its
@@ -152,7 +94,7 @@ func TestCheckpointBetweenObjects(t *testing.T) {
 			case 0:
 				log = append(log, propose(t, led, EncodeStarts([]Start{{p, rng.Uint64N(ends[p] + 1)}})))
 			case 1:
-				log = append(log, propose(t, led, EncodeSweep(led.Next()-1)))
+				log = append(log, propose(t, led, encodeSweep(led.Next()-1)))
 			case 2:
 				led.Commit(led.Next() - 1)
 			default:
@@ -177,59 +119,8 @@ func TestCheckpointBetweenObjects(t *testing.T) {
 			late.Commit(e.Index)
 		}
 		led.Commit(led.Next() - 1)
-		require.True(t, late.Complete())
+		require.True(t, late.Reader().Complete())
 		require.Equal(t, liveIDs(t, led), liveIDs(t, late), "seed %d", seed)
-	}
-}
-
-// Otherwise the object would come back without its stamp on some nodes, and the leader would append no sweep that forgets it there.
-func TestCheckpointDoesNotReviveForgottenObject(t *testing.T) {
-	c := tieredCatalog(t)
-	c.Commit(proposeObject(t, c, 1, 0, 3).Index)
-	applyControl(t, c, EncodeStarts([]Start{{1, 3}}))
-	applyControl(t, c, EncodeSweep(0))
-	for first, last := true, false; !last; first = false {
-		var body []byte
-		body, last = c.Part(first, 1000)
-		applyControl(t, c, body)
-		if first {
-			applyControl(t, c, EncodeSweep(c.Next()-1))
-		}
-		require.Zero(t, c.ObjectCount())
-	}
-}
-
-// A node refuses reads until it knows the objects on which the cleaning of its files has relied.
-func TestLacksObjects(t *testing.T) {
-	c := tieredCatalog(t)
-	c.KeepRoomFor([]string{"__reserved"})
-	change(t, c, changeOf(Create, "__reserved", 1, nil))
-	e := proposeObject(t, c, 1, 0, 3)
-	c.SetTiered(e.Index)
-	_, err := c.Objects(1)
-	require.ErrorIs(t, err, ErrIncomplete)
-	_, err = c.AllObjects()
-	require.ErrorIs(t, err, ErrIncomplete)
-	require.False(t, c.CoversLog())
-	_, err = c.Objects(3)
-	require.NoError(t, err, "reserved topics are never tiered")
-	c.Commit(e.Index)
-	require.Len(t, liveIDs(t, c), 1)
-	require.True(t, c.CoversLog())
-	c.Reset(storage.Place{Index: 100, Offset: 1})
-	_, err = c.Objects(1)
-	require.ErrorIs(t, err, ErrIncomplete)
-}
-
-func TestBatchesStayUntilTieredIsSaved(t *testing.T) {
-	c := tieredCatalog(t)
-	one, two := proposeObject(t, c, 1, 0, 3), proposeObject(t, c, 1, 3, 6)
-	c.Commit(two.Index)
-	require.Equal(t, two.Index, c.Recorded())
-	for saved, want := range map[uint64]uint64{0: 0, one.Index: 3, two.Index: 6} {
-		c.SetTiered(saved)
-		_, first, _ := c.Stored(1)
-		require.Equal(t, want, first)
 	}
 }
 
@@ -252,37 +143,15 @@ func FuzzAddObjects(f *testing.F) {
 			return
 		}
 		again := []byte{controlObjects}
-		for _, o := range c.notCommitted().objects {
+		for _, o := range c.objects.additions.queue.back().value {
 			again = appendObject(again, &o)
 		}
 		require.Equal(t, e.Body, again, "there is only one encoding")
 		c.Commit(e.Index)
-		for _, l := range c.tier.objects {
+		for _, l := range c.objects.byPartition {
 			for i := range l {
 				require.LessOrEqual(t, l[:i].End(), l[i].First)
 			}
 		}
 	})
-}
-
-// The new cluster of a recover must not rely on an object that was never committed, but a checkpoint may be all that it has of another one.
-func TestUnrecord(t *testing.T) {
-	c := tieredCatalog(t)
-	committed := proposeObject(t, c, 1, 0, 5).Index
-	proposeObject(t, c, 1, 5, 10)
-	c.Commit(proposeObject(t, c, 2, 0, 5).Index)
-	c.Unrecord(committed)
-	kept := []repository.TieredID{objectOf(1, 0, 5).TieredID}
-	require.Equal(t, kept, liveIDs(t, c))
-	require.Equal(t, 1, c.ObjectCount())
-
-	later := New(10, DefaultPolicy)
-	later.Reset(storage.Place{Index: c.Next() - 1, Offset: 30})
-	for first, last := true, false; !last; first = false {
-		var body []byte
-		body, last = c.Part(first, 1000)
-		later.Commit(propose(t, later, body).Index)
-	}
-	later.Unrecord(0)
-	require.Equal(t, kept, liveIDs(t, later))
 }

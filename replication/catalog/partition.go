@@ -71,7 +71,7 @@ func (s partitions) start(number uint32) *uint64 {
 	return &s[number/blockPartitions][number/pagePartitions%blockPages].starts[number%pagePartitions]
 }
 
-// namePosition returns the position in topics.names of the topic of an existing partition, or 0 until the topic was inserted.
+// namePosition returns the position in topicIndex.names of the topic of an existing partition, or 0 until the topic was inserted.
 func (s partitions) namePosition(number uint32) *uint32 {
 	return &s[number/blockPartitions][number/pagePartitions%blockPages].names[number%pagePartitions]
 }
@@ -110,8 +110,8 @@ func (s *partitions) create(number uint32, u Usage) {
 	(*p).starts[at], (*p).names[at] = u.Start, 0
 }
 
-// commit shows a partition to readers.
-func (s partitions) commit(number uint32) {
+// publish shows a partition to readers.
+func (s partitions) publish(number uint32) {
 	p := s.get(number, pending)
 	p.exists = p.exists&^pending | applied
 }

@@ -76,21 +76,21 @@ func (p *policies) alter(a *alteration) {
 }
 
 // Policy returns the policy of a partition, and its start: the first offset that readers may read. While the catalog is
-// incomplete, it may not find a partition that exists: see [Catalog.Complete]. Policy is fast enough for each batch.
-func (c *Catalog) Policy(partition uint32) (p Policy, start uint64, exists bool) {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	if c.topics.get(partition, applied) == nil {
+// incomplete, it may not find a partition that exists: see [Reader.Complete]. Policy is fast enough for each batch.
+func (r *Reader) Policy(partition uint32) (p Policy, start uint64, exists bool) {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	if r.topics.get(partition, applied) == nil {
 		return Policy{}, 0, false
 	}
-	return *c.policies.policy(partition), *c.topics.start(partition), true
+	return *r.topics.policies.policy(partition), *r.topics.start(partition), true
 }
 
 // HasSetting reports whether a partition's topic has its own value for a setting, instead of the default.
-func (c *Catalog) HasSetting(partition uint32, setting Setting) bool {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	for v := range c.policies.settings(partition).all() {
+func (r *Reader) HasSetting(partition uint32, setting Setting) bool {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	for v := range r.topics.policies.settings(partition).all() {
 		if v.Setting == setting {
 			return true
 		}
@@ -100,12 +100,12 @@ func (c *Catalog) HasSetting(partition uint32, setting Setting) bool {
 
 // Policies returns the different policies that partitions have. The first one is the default, even if no partition has
 // it.
-func (c *Catalog) Policies() []Policy {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	all := []Policy{c.policies.defaults}
+func (r *Reader) Policies() []Policy {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	all := []Policy{r.topics.policies.defaults}
 	seen := map[Policy]bool{all[0]: true}
-	for _, t := range c.policies.distinct {
+	for _, t := range r.topics.policies.distinct {
 		if !seen[t.Policy] {
 			seen[t.Policy] = true
 			all = append(all, t.Policy)
@@ -115,38 +115,38 @@ func (c *Catalog) Policies() []Policy {
 }
 
 // Defaults returns the policy of topics without settings.
-func (c *Catalog) Defaults() Policy {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	return c.policies.defaults
+func (r *Reader) Defaults() Policy {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	return r.topics.policies.defaults
 }
 
-// AnyPolicy reports whether one of [Catalog.Policies] matches. It allocates nothing. matches must not call the catalog.
-func (c *Catalog) AnyPolicy(matches func(Policy) bool) bool {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	for _, t := range c.policies.distinct {
+// AnyPolicy reports whether one of [Reader.Policies] matches. It allocates nothing. matches must not call the catalog.
+func (r *Reader) AnyPolicy(matches func(Policy) bool) bool {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	for _, t := range r.topics.policies.distinct {
 		if matches(t.Policy) {
 			return true
 		}
 	}
-	return matches(c.policies.defaults)
+	return matches(r.topics.policies.defaults)
 }
 
 // Oversized returns the partitions to which more bytes were ever appended than a limit of their policy, in ascending order. A negative
 // limit means none. Their starts may have moved since, so compare Usage with that of the last time. limitOf must not call the catalog.
-func (c *Catalog) Oversized(limitOf func(*Policy) int64) []uint32 {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
+func (r *Reader) Oversized(limitOf func(*Policy) int64) []uint32 {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
 	var found []uint32
-	for n, t := range c.policies.of {
-		if limit := limitOf(&t.Policy); limit >= 0 && c.topics.get(n, applied).applied.bytes > uint64(limit) {
+	for n, t := range r.topics.policies.of {
+		if limit := limitOf(&t.Policy); limit >= 0 && r.topics.get(n, applied).applied.bytes > uint64(limit) {
 			found = append(found, n)
 		}
 	}
-	if limit := limitOf(&c.policies.defaults); limit >= 0 {
-		c.topics.visit(func(n uint32, p *partition) {
-			if p.exists&applied != 0 && p.applied.bytes > uint64(limit) && c.policies.of[n] == nil {
+	if limit := limitOf(&r.topics.policies.defaults); limit >= 0 {
+		r.topics.visit(func(n uint32, p *partition) {
+			if p.exists&applied != 0 && p.applied.bytes > uint64(limit) && r.topics.policies.of[n] == nil {
 				found = append(found, n)
 			}
 		})
@@ -156,12 +156,20 @@ func (c *Catalog) Oversized(limitOf func(*Policy) int64) []uint32 {
 }
 
 // Settings returns the settings that a topic has itself, in ascending order, and whether the topic exists.
-func (c *Catalog) Settings(topic string) (values []SettingValue, exists bool) {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	first, exists := c.topics.find(topic, applied)
+func (r *Reader) Settings(topic string) (values []SettingValue, exists bool) {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	first, exists := r.topics.find(topic, applied)
 	if !exists {
 		return nil, false
 	}
-	return slices.Collect(c.policies.settings(first).public()), true
+	return slices.Collect(r.topics.policies.settings(first).public()), true
+}
+
+// AppliedSettings returns the index of the last applied entry that changed the settings of an existing topic, or 0 if
+// the catalog has seen none. [Catalog.SettingsIndex] also knows entries that are not applied yet.
+func (r *Reader) AppliedSettings() uint64 {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	return r.topics.summary.committed.alteredAt
 }

@@ -79,8 +79,17 @@ type addedProducer struct {
 	previous uint64 // number of the pair's previous batch in the queue; less than queue.first if it has none
 }
 
-// producers has the latest batches of each pair.
-type producers struct {
+var controlID = defineControl(0x10) // issues a producer id
+
+// producerTable has the latest batches of each pair.
+type producerTable struct {
+	log          *logTable
+	topics       *topicTable
+	clock        *clockTable
+	transactions *transactionTable
+	maxPairs     int // MaxProducers, except in tests
+
+	ids versioned[idSpace]
 	// all and known have the committed batches. The order of all is the same in each run of the simulator.
 	all   []*producer
 	known map[pair]*producer
@@ -88,24 +97,60 @@ type producers struct {
 	complete bool
 	// floors has, for each scope that has lost pairs, a position above all lost ids.
 	floors  map[scope]uint64
-	evicted uint64 // see EvictedProducers
+	evicted uint64 // see ProducerReader.Evicted
 	added   queue[addedProducer]
 	newest  map[pair]uint64 // number of each pair's newest batch in added
+	edits   effects[producerEdit]
+	cursor  producerCursor
 }
 
-func newProducers() producers {
-	return producers{known: map[pair]*producer{}, floors: map[scope]uint64{}, newest: map[pair]uint64{}}
+// producerEdit is the effect of a control entry on the producers.
+type producerEdit struct {
+	deletedSlots map[uint32]uint32 // see entry.deletedSlots
+
+	// These fields come from the checkpoint that an incomplete catalog is reading.
+	producers []producer
+	floors    []floor
+	completes bool
 }
 
-// add adds a batch of the entry with this index.
-func (t *producers) add(r *batch.Row, h *batch.Header, index uint64) {
+func (t *producerTable) reset(from *origin) {
+	*t = producerTable{
+		log: t.log, topics: t.topics, clock: t.clock, transactions: t.transactions, maxPairs: t.maxPairs,
+		known: map[pair]*producer{}, complete: from.complete, floors: map[scope]uint64{}, newest: map[pair]uint64{},
+	}
+}
+
+func (t *producerTable) add(e *entry) error {
+	switch {
+	case e.control == controlID:
+		return t.addID(e)
+	case e.control == controlPart:
+		*t.ids.change(e) = e.part.ids // Refound changes them
+		if e.loading && e.inSequence {
+			t.edits.push(e, producerEdit{producers: e.part.producers, floors: e.part.floors, completes: e.completes})
+		}
+	case len(e.deletedSlots) > 0:
+		t.edits.push(e, producerEdit{deletedSlots: e.deletedSlots})
+	}
+	for i := range e.tracked {
+		if b := &e.tracked[i]; b.header.ProducerID >= 0 {
+			t.addBatch(&b.row, &b.header, e.Index)
+		}
+	}
+	return nil
+}
+
+// addBatch adds a batch of the entry with this index.
+func (t *producerTable) addBatch(r *batch.Row, h *batch.Header, index uint64) {
 	k := pair{h.ProducerID, r.Partition}
 	t.added.push(addedProducer{k, h.ProducerEpoch, storedBatch{h.BaseSequence, h.Count, r.Offset, index}, t.newest[k]})
 	t.newest[k] = t.added.last()
 }
 
-// truncate removes the added batches from an index on.
-func (t *producers) truncate(index uint64) {
+func (t *producerTable) truncate(index uint64) {
+	t.edits.truncate(index)
+	t.ids.truncate(index)
 	for t.added.len() > 0 && t.added.back().index >= index {
 		b := t.added.back()
 		if b.previous >= t.added.first() {
@@ -117,27 +162,80 @@ func (t *producers) truncate(index uint64) {
 	}
 }
 
-// commitProducers remembers the added batches up to an index, and applies the events of transactions in step with them. So all nodes
-// forget the same pairs, however many entries they commit at once. The caller holds c.mu.
-func (c *Catalog) commitProducers(index uint64) {
-	t := &c.producers
+// commit remembers the added batches up to an index, and applies the events of transactions in step with them. So all nodes
+// forget the same pairs, however many entries they commit at once. The caller holds the lock.
+func (t *producerTable) commit(index uint64) {
 	for t.added.len() > 0 && t.added.front().index <= index {
 		b := t.added.front()
-		c.commitTransactions(b.index)
+		t.transactions.commitEvents(b.index)
 		t.use(b.pair).add(b.epoch, b.storedBatch)
 		if t.newest[b.pair] == t.added.first() {
 			delete(t.newest, b.pair)
 		}
 		t.added.popFirst()
-		if t.complete && len(t.all) > c.maxProducers+c.transactions.open.ranges {
-			c.forgetProducers()
+		if t.complete && len(t.all) > t.maxPairs+t.transactions.open.ranges {
+			t.makeSpace()
 		}
 	}
-	c.commitTransactions(index)
+	t.edits.commit(index, t.commitEdit)
+	t.ids.commit(index)
+}
+
+func (t *producerTable) commitEdit(edit *producerEdit) {
+	if len(edit.deletedSlots) > 0 {
+		t.markDeleted(edit.deletedSlots)
+	}
+	for _, p := range edit.producers {
+		*t.use(p.pair) = p
+	}
+	for _, f := range edit.floors {
+		t.raise(f)
+	}
+	t.complete = t.complete || edit.completes
+}
+
+// producerCursor has what the unfinished checkpoint is still missing.
+type producerCursor struct {
+	pairs  []pair  // nil until all topics were written
+	floors []floor // nil until all pairs were written, so that they cover the pairs that were forgotten in the meantime
+}
+
+func (t *producerTable) checkpoint(d *draft) {
+	d.ids = *t.ids.added()
+	at := &t.cursor
+	if d.number == 0 {
+		*at = producerCursor{}
+	}
+	if d.unfinished {
+		return // the topics come first
+	}
+	if at.pairs == nil {
+		at.pairs = t.pairs()
+	}
+	for ; len(at.pairs) > 0; at.pairs = at.pairs[1:] {
+		if d.freeBytes() == 0 {
+			d.unfinished = true
+			return
+		}
+		if p := t.latest(at.pairs[0]); p.n > 0 { // otherwise it was forgotten
+			d.encodedProducers = appendProducer(d.encodedProducers, &p)
+		}
+	}
+	if at.floors == nil {
+		at.floors = t.sortedFloors()
+	}
+	n := min(len(at.floors), 1+d.freeBytes()/floorBytes)
+	d.floors, at.floors = at.floors[:n], at.floors[n:]
+	d.unfinished = len(at.floors) > 0
+}
+
+func (t *producerTable) checkpointBytes() int {
+	const pairBytes = 80
+	return pairBytes*len(t.all) + floorBytes*len(t.floors)
 }
 
 // use returns the committed batches of a pair. It adds the pair if it is unknown.
-func (t *producers) use(k pair) *producer {
+func (t *producerTable) use(k pair) *producer {
 	p := t.known[k]
 	if p == nil {
 		p = &producer{pair: k}
@@ -147,7 +245,7 @@ func (t *producers) use(k pair) *producer {
 }
 
 // latest returns the latest batches of a pair, committed or not. They are the zero producer if there are none.
-func (t *producers) latest(k pair) (p producer) {
+func (t *producerTable) latest(k pair) (p producer) {
 	if committed := t.known[k]; committed != nil {
 		p = *committed
 	}
@@ -166,7 +264,7 @@ func (t *producers) latest(k pair) (p producer) {
 }
 
 // pairs returns all pairs, committed or not.
-func (t *producers) pairs() []pair {
+func (t *producerTable) pairs() []pair {
 	pairs := make([]pair, 0, len(t.known)+len(t.newest))
 	for _, p := range t.all {
 		if t.newest[p.pair] == 0 {
@@ -193,14 +291,14 @@ func (c *Catalog) CheckProducer(sender Owner, partition uint32, h *batch.Header)
 	fail := func(err error, format string, args ...any) (uint64, uint64, bool, error) {
 		return 0, 0, false, fmt.Errorf("producer %d, sequence %d: %w%s", h.ProducerID, h.BaseSequence, err, fmt.Sprintf(format, args...))
 	}
-	position, issued := c.position(h.ProducerID)
+	position, issued := c.producers.position(h.ProducerID)
 	// Kafka's clients keep a refused id: they raise the epoch, and start again.
 	recovers := h.ProducerEpoch > 0 && h.BaseSequence == 0
 	foreign := ownerOfID(h.ProducerID) != sender && !h.Transactional() // several users may have the right on a transactional id
 	switch {
 	case foreign, p.n == 0 && !issued && !recovers:
 		return fail(ErrUnknownProducer, "")
-	case p.n == 0 && h.BaseSequence != 0 && position >= c.producers.floor(p.pair) && !c.continuesDeleted(partition, h):
+	case p.n == 0 && h.BaseSequence != 0 && position >= c.producers.floor(p.pair) && !c.producers.continuesDeleted(partition, h):
 		return fail(ErrGap, ": the producer has appended nothing yet")
 	case p.n == 0:
 		return 0, 0, false, nil
@@ -226,6 +324,9 @@ func (c *Catalog) CheckProducer(sender Owner, partition uint32, h *batch.Header)
 	return fail(ErrGap, ", or the batch was sent before with other records (next sequence: %d)", next)
 }
 
+// ProducerReader is the part of a [Reader] that knows the idempotent producers.
+type ProducerReader struct{ *tables }
+
 // ProducerState describes the last committed batch of a producer in a partition.
 type ProducerState struct {
 	ID           int64
@@ -236,22 +337,22 @@ type ProducerState struct {
 	TransactionStart int64
 }
 
-// Producers returns the producers that the catalog remembers in each of these partitions. It visits all pairs. It is for readers.
-func (c *Catalog) Producers(partitions []uint32) map[uint32][]ProducerState {
+// In returns the producers that the catalog remembers in each of these partitions. It visits all pairs.
+func (r ProducerReader) In(partitions []uint32) map[uint32][]ProducerState {
 	states := make(map[uint32][]ProducerState, len(partitions))
 	for _, n := range partitions {
 		states[n] = nil
 	}
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	for _, p := range c.producers.all {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	for _, p := range r.producers.all {
 		found, wanted := states[p.partition]
 		if !wanted || p.deleted() {
 			continue
 		}
 		start := int64(-1)
-		if r := c.transactions.open.find(p.pair); r != nil {
-			start = int64(r.first)
+		if batches := r.transactions.open.find(p.pair); batches != nil {
+			start = int64(batches.first)
 		}
 		states[p.partition] = append(found, ProducerState{p.id, p.epoch, wrap(int64(p.next()) - 1), p.last().first, start})
 	}

@@ -36,16 +36,16 @@ const inA, inB = 1, 1001
 // issue returns a new id.
 func (p *producerLog) issue(o Owner) int64 {
 	index := p.Next()
-	applyControl(p.T, p.Catalog, p.EncodeID(12345))
+	applyControl(p.T, p.Catalog, p.producers.encodeID(12345))
 	p.Commit(index)
-	return o.Claim(p.ProducerID(index))
+	return o.Claim(p.Reader().Producers().ID(index))
 }
 
 // has adds an entry with a batch, and returns its index.
 func (p *producerLog) has(partition uint32, first uint64, h *batch.Header) uint64 {
-	p.producers.add(&batch.Row{Partition: partition, Offset: first}, h, p.next)
-	p.next++
-	return p.next - 1
+	p.producers.addBatch(&batch.Row{Partition: partition, Offset: first}, h, p.log.next)
+	p.log.next++
+	return p.log.next - 1
 }
 
 // check requires a result of CheckProducer in words, for a batch from the owner of its id.
@@ -72,7 +72,7 @@ func (p *producerLog) reloaded() *producerLog {
 		applyControl(p.T, other, body)
 	}
 	other.Commit(other.Next())
-	require.True(p, other.Complete())
+	require.True(p, other.Reader().Complete())
 	return &producerLog{p.T, other}
 }
 
@@ -134,7 +134,7 @@ func TestGoldenProducerID(t *testing.T) {
 func TestInventedIDsAreRefused(t *testing.T) {
 	p := newProducerLog(t)
 	id := p.issue(0)
-	p.next += 1_000_000
+	p.log.next += 1_000_000
 	for _, p := range []*producerLog{p, p.reloaded()} {
 		for n := int64(1); n <= 10_000; n++ {
 			for _, invented := range []int64{n, id - n, id + n, math.MaxInt64 - n} {
@@ -145,7 +145,7 @@ func TestInventedIDsAreRefused(t *testing.T) {
 				}
 			}
 		}
-		p.check(ErrUnknownProducer.Error(), 0, header(p.ProducerID(p.Next()), 0, 0, 1))
+		p.check(ErrUnknownProducer.Error(), 0, header(p.Reader().Producers().ID(p.Next()), 0, 0, 1))
 		p.check("new", 0, header(id, 0, 0, 1))
 	}
 }
@@ -190,7 +190,7 @@ func TestFloodsSpareOtherProducers(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := newProducerLog(t)
-			p.maxProducers = 2000
+			p.producers.maxPairs = 2000
 			victims := map[int64]uint64{} // the indexes of their batches
 			for range 100 {
 				id := p.issue(alice)
@@ -206,9 +206,9 @@ func TestFloodsSpareOtherProducers(t *testing.T) {
 				for i := range flood.width {
 					p.Commit(p.has(flood.first+i, 0, header(id, 1, 0, 1)))
 				}
-				require.LessOrEqual(t, len(p.producers.known), p.maxProducers)
+				require.LessOrEqual(t, len(p.producers.known), p.producers.maxPairs)
 			}
-			require.Positive(t, p.EvictedProducers())
+			require.Positive(t, p.Reader().Producers().Evicted())
 			for _, p := range []*producerLog{p, p.reloaded()} {
 				for id, index := range victims {
 					p.check(fmt.Sprint("duplicate of offset 0 in entry ", index), inB, header(id, 0, 0, 1))
@@ -224,7 +224,7 @@ func TestFloodsSpareOtherProducers(t *testing.T) {
 // Without a flood, the pairs that have appended last remain, even if they are all in one topic.
 func TestOldestProducersAreForgotten(t *testing.T) {
 	p := newProducerLog(t)
-	p.maxProducers = 1000
+	p.producers.maxPairs = 1000
 	old, busy := p.issue(0), p.issue(0)
 	p.has(inB, 0, header(busy, 0, 0, 1))
 	for i := range uint32(450) {
@@ -237,7 +237,7 @@ func TestOldestProducersAreForgotten(t *testing.T) {
 	for range 250 {
 		p.Commit(p.has(inB, 0, header(p.issue(0), 0, 0, 1)))
 	}
-	require.EqualValues(t, 101, p.EvictedProducers())
+	require.EqualValues(t, 101, p.Reader().Producers().Evicted())
 	p.check("new", inA+100, header(old, 0, 70, 1))
 	p.check("duplicate of offset 0 in entry 106", inA+101, header(old, 0, 0, 1))
 	p.check(fmt.Sprint("duplicate of offset 1 in entry ", last), inB, header(busy, 0, 1, 1))
@@ -247,13 +247,13 @@ func TestOldestProducersAreForgotten(t *testing.T) {
 func TestUnusedProducersAreForgottenFirst(t *testing.T) {
 	for _, idle := range []bool{false, true} {
 		p := newProducerLog(t)
-		p.maxProducers = 100
+		p.producers.maxPairs = 100
 		for o := range Owner(50) {
 			p.has(inA, 0, header(p.issue(1+o), 0, 0, 1))
 		}
 		if idle {
 			for _, now := range []int64{1, 1 + idleAge.Milliseconds()} {
-				applyControl(t, p.Catalog, EncodeMark(Limits{Now: now, Time: now}))
+				applyControl(t, p.Catalog, ClockEntry{Earliest: now, Latest: now}.Encode())
 			}
 		} else {
 			change(t, p.Catalog, changeOf(Delete, "a", 0, nil))
@@ -262,7 +262,7 @@ func TestUnusedProducersAreForgottenFirst(t *testing.T) {
 			p.Commit(p.has(0, 0, header(p.issue(0), 0, 0, 1)))
 		}
 		require.Len(t, p.producers.known, 100)
-		require.Zero(t, p.EvictedProducers())
+		require.Zero(t, p.Reader().Producers().Evicted())
 		require.Equal(t, idle, p.producers.floors[inA] > 0)
 	}
 }
@@ -270,11 +270,11 @@ func TestUnusedProducersAreForgottenFirst(t *testing.T) {
 func TestProducerIDsAreNotUsedAgain(t *testing.T) {
 	p := newProducerLog(t)
 	id := p.issue(0)
-	lost := p.ProducerID(100) // from an entry that the log has lost
+	lost := p.Reader().Producers().ID(100) // from an entry that the log has lost
 	p.Refound(5, FirstLevel)
-	require.EqualValues(t, 1<<32+5, serialOfID(p.ProducerID(100))-serialOfID(lost))
+	require.EqualValues(t, 1<<32+5, serialOfID(p.Reader().Producers().ID(100))-serialOfID(lost))
 	other := p.reloaded()
-	require.Equal(t, p.ProducerID(100), other.ProducerID(100))
+	require.Equal(t, p.Reader().Producers().ID(100), other.Reader().Producers().ID(100))
 	other.check("new", 0, header(id, 0, 0, 1))
 	other.check("new", 0, header(lost, 0, 0, 1))
 }

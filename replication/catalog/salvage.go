@@ -2,6 +2,7 @@ package catalog
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -33,7 +34,7 @@ type Hole struct {
 	First, End uint64
 }
 
-// NewSalvager returns a Salvager that continues with c. The caller must not use c until Finish.
+// NewSalvager returns a Salvager that continues with c, whose entries must all be committed. The caller must not use c until Finish.
 func NewSalvager(c *Catalog) *Salvager {
 	return &Salvager{c: c, known: map[uint32]uint64{}, unknown: map[uint32]*Usage{}, withMarkers: map[uint32]bool{}}
 }
@@ -41,8 +42,8 @@ func NewSalvager(c *Catalog) *Salvager {
 // Lose is called before Add if the entries before the next one are lost, and with them this many records.
 func (s *Salvager) Lose(records uint64) {
 	if !s.hurt {
-		s.hurt, s.complete = true, s.c.Complete()
-		s.c.added.complete, s.c.applied.complete = false, false // so that it accepts changes after lost ones
+		s.hurt, s.complete = true, s.c.log.complete()
+		s.c.log.state.committed.complete = false // so that it accepts changes after lost ones
 	}
 	s.lost += records
 	t := &s.c.transactions
@@ -98,7 +99,7 @@ func (s *Salvager) Torn() (torn []Transaction) {
 // Add adds the next entry that remains. It ignores an entry that contradicts the ones before it.
 func (s *Salvager) Add(e *storage.Entry) {
 	c := s.c
-	c.next = e.Index
+	c.log.next = e.Index
 	for row, body := range e.Batches() {
 		if !row.IsGap() && batch.Control(body) {
 			s.withMarkers[row.Partition] = true
@@ -117,7 +118,7 @@ func (s *Salvager) Add(e *storage.Entry) {
 			return
 		}
 	}
-	c.next = e.Index + 1
+	c.log.next = e.Index + 1
 	c.Commit(e.Index)
 }
 
@@ -125,10 +126,10 @@ func (s *Salvager) Add(e *storage.Entry) {
 func (s *Salvager) addBatch(e *storage.Entry, r *batch.Row, body []byte) {
 	c := s.c
 	end := r.Offset + uint64(r.Count)
-	importedGap := s.known[r.Partition] == s.lost && c.policies.policy(r.Partition).Importing
+	importedGap := s.known[r.Partition] == s.lost && c.topics.policies.policy(r.Partition).Importing
 	s.known[r.Partition] = s.lost
-	if len(body) >= batch.HeaderSize && c.addHeader(e.Index, e.Offset, r, body) == nil {
-		c.commitTransactions(e.Index)
+	if len(body) >= batch.HeaderSize && s.track(e, r, body) {
+		c.transactions.commitEvents(e.Index)
 		s.noteTorn(c.transactions.open.byProducer[batch.ProducerID(body)])
 	}
 	if p := c.topics.get(r.Partition, added); p != nil {
@@ -147,6 +148,15 @@ func (s *Salvager) addBatch(e *storage.Entry, r *batch.Row, body []byte) {
 	u.End, u.Bytes = max(u.End, end), u.Bytes+uint64(r.Length)
 }
 
+// track adds a batch to the producers and the transactions. It returns false if the batch has nothing for them, or is malformed.
+func (s *Salvager) track(from *storage.Entry, r *batch.Row, body []byte) bool {
+	e := &entry{Index: from.Index, offset: from.Offset}
+	if !isTracked(body) || e.track(*r, body) != nil {
+		return false
+	}
+	return errors.Join(s.c.transactions.add(e), s.c.producers.add(e)) == nil
+}
+
 // Finish makes the catalog complete. next is the index of the next entry. ends are the ends of the last batches of all
 // partitions that still have any. Partitions whose topics are unknown get topics with names such as "recovered-17", which
 // Finish returns. It also returns the holes that it has found.
@@ -155,22 +165,24 @@ func (s *Salvager) Finish(next uint64, ends map[uint32]uint64) (unnamed []string
 	if !s.hurt {
 		s.Lose(0)
 	}
+	last := &entry{Index: next - 1} // stands for an entry that creates the missing topics
+	summary := c.topics.summary.change(last)
 	for n, end := range ends {
-		c.added.nextPartition = max(c.added.nextPartition, n+1)
+		summary.nextPartition = max(summary.nextPartition, n+1)
 		if !s.complete && s.unknown[n] == nil && c.topics.get(n, added) == nil {
 			s.unknown[n] = &Usage{End: end}
 		}
 	}
-	s.adoptObjects()
+	s.adoptObjects(summary)
 	if _, found := c.topics.find(Default, added); !found && s.unknown[0] == nil {
 		s.unknown[0] = &Usage{}
 	}
-	c.added.nextPartition += MaxPartitions // lost entries may have created some
+	summary.nextPartition += MaxPartitions // lost entries may have created some
 	c.topics.visit(func(n uint32, p *partition) {
 		p.end += s.lost - s.known[n]
 		p.applied.end = p.end
 	})
-	op := c.addControl(next - 1)
+	edit := c.topics.edits.push(last, topicEdit{})
 	var created []Topic
 	for _, n := range slices.Sorted(maps.Keys(s.unknown)) {
 		name := Default
@@ -180,24 +192,24 @@ func (s *Salvager) Finish(next uint64, ends map[uint32]uint64) (unnamed []string
 		}
 		u := *s.unknown[n]
 		u.End += s.lost - s.known[n]
-		if err := c.create(op, []uint32{n}, []Usage{u}); err == nil {
+		if err := c.topics.createPartitions(summary, edit, []uint32{n}, []Usage{u}); err == nil {
 			created = append(created, Topic{name, []uint32{n}})
 		}
 	}
 	slices.SortFunc(created, func(a, b Topic) int { return cmp.Compare(a.Name, b.Name) })
-	c.insert(created)
-	c.added.complete = true
-	op.after = c.added
-	c.next = next
+	c.topics.insertTopics(summary, created)
+	c.log.state.change(last).complete = true
+	c.producers.edits.push(last, producerEdit{completes: true})
+	c.log.next = next
 	c.Commit(next)
 	return unnamed, s.holes
 }
 
 // adoptObjects lets each partition whose topic is unknown start at its first object. It skips the objects that a sweep has found dead.
-func (s *Salvager) adoptObjects() {
+func (s *Salvager) adoptObjects(summary *topicSummary) {
 	c := s.c
-	for _, n := range slices.Sorted(maps.Keys(c.tier.objects)) {
-		l, u := c.tier.objects[n], s.unknown[n]
+	for _, n := range slices.Sorted(maps.Keys(c.objects.byPartition)) {
+		l, u := c.objects.byPartition[n], s.unknown[n]
 		first := len(l)
 		for first > 0 && l[first-1].stamp == 0 {
 			first--
@@ -213,21 +225,6 @@ func (s *Salvager) adoptObjects() {
 			s.holes = append(s.holes, Hole{n, u.Start, l[first].First})
 		}
 		u.Start, u.End = l[first].First, max(u.End, l.End())
-		s.unknown[n], c.added.nextPartition = u, max(c.added.nextPartition, n+1)
+		s.unknown[n], summary.nextPartition = u, max(summary.nextPartition, n+1)
 	}
-}
-
-// ObjectHoles returns the ranges before the local starts that no live object has. Only a catalog that has lost entries can have any.
-func (c *Catalog) ObjectHoles() (holes []Hole) {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	for _, n := range slices.Sorted(maps.Keys(c.tier.objects)) {
-		live := c.liveObjects(n)
-		for i, o := range live {
-			if end := max(*c.topics.start(n), live[:i].End()); end < o.First {
-				holes = append(holes, Hole{n, end, o.First})
-			}
-		}
-	}
-	return holes
 }

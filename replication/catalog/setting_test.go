@@ -79,48 +79,13 @@ func TestLargestSettings(t *testing.T) {
 	c := New(20, DefaultPolicy)
 	change(t, c, changeOf(Create, name, 2, all))
 	change(t, c, changeOf(Grow, name, 3, nil))
-	require.Equal(t, len(settingsOf(all...).encoded), c.policies.bytes)
+	require.Equal(t, len(settingsOf(all...).encoded), c.topics.policies.bytes)
 	body, _ := c.Part(true, 1<<20)
 	p, err := parsePart(body)
 	require.NoError(t, err)
 	require.Equal(t, all, slices.Collect(p.topics[1].settings.all()))
 	change(t, c, changeOf(Delete, name, 0, nil))
-	require.Zero(t, c.policies.bytes)
-}
-
-func TestEditAndReplace(t *testing.T) {
-	c := New(20, DefaultPolicy)
-	change(t, c, changeOf(Create, "a", 1, []SettingValue{set(RetentionMillis, "5")}))
-	for _, step := range []struct {
-		op    SettingOp
-		value string
-		want  string
-	}{
-		{Append, "compact", "delete,compact"}, {Append, "compact, delete", "delete,compact"}, {Subtract, "delete,other", "compact"},
-		{Subtract, "compact", ""}, {Append, "compact,", "compact"},
-	} {
-		if body, errs := c.Change([]Change{changeOf(Alter, "a", 0, []SettingValue{{CleanupPolicy, step.value, step.op}})}); body != nil {
-			require.NoError(t, errs[0])
-			c.ForgetReserved()
-			change(t, c, changeOf(Alter, "a", 0, []SettingValue{{CleanupPolicy, step.value, step.op}}))
-		}
-		values, _ := c.Settings("a")
-		require.Equal(t, []SettingValue{set(RetentionMillis, "5"), set(CleanupPolicy, step.want)}, values)
-	}
-	change(t, c, changeOf(Replace, "a", 0, []SettingValue{set(TimestampType, "LogAppendTime")}))
-	want := DefaultPolicy
-	want.LogAppendTime = true
-	got, _, _ := c.Policy(1)
-	require.Equal(t, want, got)
-}
-
-func TestNamesake(t *testing.T) {
-	c := New(20, DefaultPolicy)
-	change(t, c, changeOf(Create, "a.b_c", 1, nil), changeOf(Create, "a_b.d", 1, nil), changeOf(Create, "gone.", 1, nil))
-	change(t, c, changeOf(Delete, "gone.", 0, nil))
-	for name, want := range map[string]string{"a_b.c": "a.b_c", "a.b.d": "a_b.d", "a.b_c": "", "a.b": "", "a-b-c": "", "gone_": ""} {
-		require.Equal(t, want, c.Namesake(name), name)
-	}
+	require.Zero(t, c.topics.policies.bytes)
 }
 
 func TestAlter(t *testing.T) {
@@ -152,16 +117,16 @@ func TestAlter(t *testing.T) {
 	}
 	e := appendTo(t, c, 0, 0, 1, 1, 2)
 	c.Commit(e.Index)
-	require.Equal(t, []uint32{0, 1}, c.Oversized(retentionBytes), "they have two batches")
+	require.Equal(t, []uint32{0, 1}, c.Reader().Oversized(retentionBytes), "they have two batches")
 	change(t, c, changeOf(Alter, "a", 0, []SettingValue{set(CleanupPolicy, "compact")}), changeOf(Alter, "b", 0, []SettingValue{set(RetentionBytes, "10")}))
-	require.Equal(t, []uint32{0, 2}, c.Oversized(retentionBytes), "compaction alone has no limit")
-	p, _, _ := c.Policy(1)
+	require.Equal(t, []uint32{0, 2}, c.Reader().Oversized(retentionBytes), "compaction alone has no limit")
+	p, _, _ := c.Reader().Policy(1)
 	want := DefaultPolicy
 	want.Delete, want.Compact = false, true
 	require.Equal(t, want, p)
-	_, exists := c.Settings("c")
+	_, exists := c.Reader().Settings("c")
 	require.False(t, exists)
-	_, _, exists = c.Policy(3)
+	_, _, exists = c.Reader().Policy(3)
 	require.False(t, exists)
 }
 
@@ -173,9 +138,15 @@ func changeOf(op Op, name string, partitions uint32, values []SettingValue) Chan
 func TestDeleteByID(t *testing.T) {
 	c := New(20, DefaultPolicy)
 	change(t, c, changeOf(Create, "a", 1, nil))
-	old, _ := c.Lookup("a")
-	deletion := Change{Op: Delete, Name: "a", ID: c.TopicID(old)}
+	old, _ := c.Reader().Lookup("a")
+	deletion := Change{Op: Delete, Name: "a", ID: c.Reader().TopicID(old)}
 	change(t, c, deletion)
 	change(t, c, changeOf(Create, "a", 1, nil))
-	require.ErrorIs(t, c.Check([]Change{deletion})[0], ErrOtherID)
+	require.ErrorIs(t, c.Reader().Check([]Change{deletion})[0], ErrOtherID)
+}
+
+func TestLogAppendTime(t *testing.T) {
+	want := DefaultPolicy
+	want.LogAppendTime = true
+	require.Equal(t, want, settingsOf(set(TimestampType, "LogAppendTime")).policy(DefaultPolicy))
 }

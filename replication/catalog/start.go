@@ -3,6 +3,7 @@ package catalog
 import (
 	"cmp"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -56,17 +57,58 @@ func parseStarts(body []byte) (starts []Start, err error) {
 }
 
 // addStarts adds an entry that moves the starts of partitions.
-func (c *Catalog) addStarts(e *storage.Entry) error {
+func (t *topicTable) addStarts(e *entry) error {
 	starts, err := parseStarts(e.Body)
 	if err != nil {
 		return err
 	}
 	known := starts[:0]
 	for _, s := range starts {
-		if p := c.topics.get(s.Partition, added); p != nil { // otherwise it was deleted, or the next checkpoint has it
+		if p := t.get(s.Partition, added); p != nil { // otherwise it was deleted, or the next checkpoint has it
 			known = append(known, Start{s.Partition, min(s.Offset, p.end)})
 		}
 	}
-	c.addControl(e.Index).starts = known
+	t.edits.push(e, topicEdit{starts: known})
+	return nil
+}
+
+// ErrSettingsChanged is the error for expired records that were found with earlier settings. The next search can succeed.
+var ErrSettingsChanged = errors.New("the settings of a topic have changed")
+
+// MoveStarts proposes new log start offsets, as [EncodeStarts] describes. More than [MaxStarts] fail with storage.ErrTooLarge.
+//
+// settings is 0 for a trim, which fails with [ErrUnknown] or a *storage.OffsetError unless each partition has reached its new start.
+// For expired records, it is [Reader.AppliedSettings] plus 1, from before the search, and the error is [ErrSettingsChanged].
+func MoveStarts(settings uint64, starts ...Start) *Proposal {
+	switch {
+	case len(starts) == 0:
+		return &Proposal{}
+	case len(starts) > MaxStarts:
+		return &Proposal{Err: fmt.Errorf("starts of %d partitions: %w (at most %d)", len(starts), storage.ErrTooLarge, MaxStarts)}
+	}
+	return &Proposal{Conditional: true, encode: func(c *Catalog, _ Leader) ([]byte, error) {
+		if err := c.checkStarts(settings, starts); err != nil {
+			return nil, err
+		}
+		return EncodeStarts(starts), nil
+	}}
+}
+
+func (c *Catalog) checkStarts(settings uint64, starts []Start) error {
+	if settings > 0 {
+		if settings != c.SettingsIndex()+1 {
+			return ErrSettingsChanged
+		}
+		return nil
+	}
+	for _, s := range starts {
+		end, err := c.End(s.Partition)
+		if err != nil {
+			return err
+		}
+		if s.Offset > end {
+			return &storage.OffsetError{Offset: s.Offset, End: end}
+		}
+	}
 	return nil
 }

@@ -1,154 +1,349 @@
 package catalog
 
 import (
+	"fmt"
+	"math"
 	"slices"
-	"sort"
+	"sync"
+	"time"
+
+	"github.com/zue-log/zue/storage/batch"
 )
 
-// topic is a topic in topics. It exists if its first partition exists.
-type topic struct {
-	name  uint32 // position in topics.names
-	first uint32 // number of its first partition, which identifies the topic
+var (
+	controlChange = defineControl(0x11) // changes of topics
+	controlStarts = defineControl(0x14) // log start offsets of partitions
+)
+
+// topicTable has the topics with their settings, and the start and the end of each partition. Unlike the other tables, it takes
+// the lock in add, because uncommitted topics share the index with the ones that readers see.
+type topicTable struct {
+	mu      *sync.RWMutex
+	log     *logTable
+	waiters *waiters
+
+	maxPartitions  int
+	reservedTopics []string // see Catalog.KeepRoomFor
+	cluster        uint64   // see Catalog.SetCluster
+
+	topicIndex // readers do not use partition.end and partition.bytes
+	policies   policies
+	hurried    map[uint32]int64 // by partition: see Reader.Deleted
+	load       load
+	summary    versioned[topicSummary]
+
+	batches queue[addedBatch]
+	edits   effects[topicEdit]
+	found   []*partition // reused by addBatches
+
+	// Reservations of the leader for entries that are not added yet.
+	reserved map[uint32]uint64 // end offsets of partitions
+	changing bool              // a change is in flight
+	deleting []uint32          // partitions that it deletes
+
+	cursor topicCursor
 }
 
-// topics has the topics by name, and the partitions by number. Until sweep, it may have topics that do not exist any
-// more. While a topic is deleted and created again by entries that are not committed, it has both.
-type topics struct {
-	partitions
-	sorted []topic // by name
-	names  []byte  // each one follows its length
-	// grown has the partitions of each topic with several ones, by the number of the first one. New partitions are
-	// appended, so that readers can keep the slices.
-	grown map[uint32][]uint32
+type topicSummary struct {
+	nextPartition      uint32 // number of the next new partition
+	topics, partitions int
+	alteredAt          uint64 // see Catalog.SettingsIndex
+	ancestors          ancestors
 }
 
-// name returns the bytes of a topic's name.
-func (s *topics) name(i int) []byte { return s.nameAt(s.sorted[i].name) }
-
-// nameAt returns the name at a position in s.names.
-func (s *topics) nameAt(position uint32) []byte { return s.names[position:][:s.names[position-1]] }
-
-// addName stores the name of the topic with this first partition.
-func (s *topics) addName(name []byte, first uint32) topic {
-	t := topic{uint32(len(s.names)) + 1, first}
-	s.names = append(append(s.names, byte(len(name))), name...)
-	s.setNames(s.numbers(first, applied|pending), t.name)
-	return t
+// addedBatch is a batch that is not committed yet.
+type addedBatch struct {
+	partition *partition
+	index     uint64
+	count     uint64 // number of offsets, including the gap
+	gap       uint64 // number of offsets between the previous batch and this one
+	number    uint32 // of the partition
+	bytes     uint32 // length
 }
 
-// setNames notes the position of their topic's name in partitions.
-func (s *topics) setNames(numbers []uint32, position uint32) {
-	for _, n := range numbers {
-		*s.namePosition(n) = position
+// topicEdit is the effect of a control entry on the topics.
+type topicEdit struct {
+	created, deleted []uint32 // partitions
+	dropped          []uint32 // first partitions of the deleted topics
+	altered          []alteration
+	starts           []Start // at most the ends of the partitions
+}
+
+func (t *topicTable) reset(from *origin) {
+	*t = topicTable{
+		mu: t.mu, log: t.log, waiters: t.waiters, maxPartitions: t.maxPartitions, reservedTopics: t.reservedTopics, cluster: t.cluster,
+		topicIndex: topicIndex{grown: map[uint32][]uint32{}},
+		policies:   newPolicies(t.policies.defaults),
+		hurried:    map[uint32]int64{},
+		load:       load{period: 1, since: time.Now(), began: time.Now()},
+		reserved:   map[uint32]uint64{},
+	}
+	s := &t.summary.committed
+	s.nextPartition = 1
+	if from.complete {
+		s.topics, s.partitions = 1, 1
+		t.create(0, from.ofDefault)
+		t.publish(0)
+		t.insert([]Topic{{Default, []uint32{0}}})
 	}
 }
 
-// with returns the topic of a partition, if both exist in the view.
-func (s *topics) with(partition uint32, in views) (t Topic, found bool) {
-	if s.get(partition, in) == nil || *s.namePosition(partition) == 0 {
-		return Topic{}, false
+func (t *topicTable) add(e *entry) error {
+	switch e.control {
+	case 0:
+		return t.addBatches(e)
+	case controlChange:
+		return t.addChange(e)
+	case controlStarts:
+		return t.addStarts(e)
+	case controlPart:
+		return t.addPart(e)
 	}
-	name := string(s.nameAt(*s.namePosition(partition)))
-	first, found := s.find(name, in)
-	if !found {
-		return Topic{}, false
+	return nil
+}
+
+func (t *topicTable) addBatches(e *entry) error {
+	t.found = t.found[:0] // first, so that the processor loads them from memory at the same time
+	for i := range e.rows.Len() {
+		t.found = append(t.found, t.get(e.rows.Row(i).Partition, added))
 	}
-	return Topic{name, s.numbers(first, in)}, true
-}
-
-// search returns the position of the first topic with this name, or with a greater one.
-func (s *topics) search(name string) int {
-	return sort.Search(len(s.sorted), func(i int) bool { return string(s.name(i)) >= name })
-}
-
-// after returns the position of the first topic with a greater name.
-func (s *topics) after(name string) int {
-	return sort.Search(len(s.sorted), func(i int) bool { return string(s.name(i)) > name })
-}
-
-// find returns the number of a topic's first partition, if the topic exists in the view.
-func (s *topics) find(name string, in views) (first uint32, found bool) {
-	return s.findFrom(s.search(name), name, in)
-}
-
-// findFrom is find for callers that know the position of the first topic with this name.
-func (s *topics) findFrom(at int, name string, in views) (first uint32, found bool) {
-	for ; at < len(s.sorted) && string(s.name(at)) == name; at++ {
-		if first = s.sorted[at].first; s.get(first, in) != nil {
-			return first, true
+	for i, p := range t.found {
+		row := e.rows.Row(i)
+		if err := t.addBatch(e.Index, p, &row); err != nil {
+			return err
 		}
 	}
-	return 0, false
+	return nil
 }
 
-// numbers returns the numbers of a topic's partitions in the view. The topic must exist there. The caller must not
-// modify the result.
-func (s *topics) numbers(first uint32, in views) []uint32 {
-	numbers := s.grown[first]
-	if numbers == nil {
-		return []uint32{first}
+// addBatch adds a batch to a partition, which is nil if the catalog does not know it.
+func (t *topicTable) addBatch(index uint64, p *partition, r *batch.Row) error {
+	if p == nil {
+		if !t.log.state.added().complete {
+			return nil // the next checkpoint has the partition
+		}
+		return fmt.Errorf("%w: partition %d does not exist", ErrMalformed, r.Partition)
 	}
-	n := len(numbers)
-	for n > 1 && s.get(numbers[n-1], in) == nil { // the last ones may not be committed yet
-		n--
+	if r.Offset < p.end || r.Offset > p.end && !t.mayHaveGaps(r.Partition, p) {
+		return fmt.Errorf("%w: a batch at offset %d of partition %d, which ends at %d", ErrMalformed, r.Offset, r.Partition, p.end)
 	}
-	return numbers[:n:n]
+	gap := r.Offset - p.end
+	count := gap + uint64(r.Count)
+	p.end += count
+	p.bytes += r.Length
+	t.batches.push(addedBatch{p, index, count, gap, r.Partition, r.Length})
+	if len(t.reserved) > 0 && t.reserved[r.Partition] <= p.end {
+		delete(t.reserved, r.Partition)
+	}
+	return nil
 }
 
-// firstPartitions returns the first partition of the topic, for each partition of a topic that has several.
-func (s *topics) firstPartitions() map[uint32]uint32 {
-	firsts := map[uint32]uint32{}
-	for first, numbers := range s.grown {
-		for _, n := range numbers {
-			firsts[n] = first
+// createPartitions creates partitions that readers do not see yet. usage is nil if they are empty.
+func (t *topicTable) createPartitions(s *topicSummary, edit *topicEdit, numbers []uint32, usage []Usage) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for i, n := range numbers {
+		if n >= s.nextPartition || t.get(n, applied|pending) != nil {
+			return fmt.Errorf("%w: new partition %d; the next one is %d", ErrMalformed, n, s.nextPartition)
 		}
+		var u Usage
+		if usage != nil {
+			u = usage[i]
+		}
+		t.create(n, u)
+		edit.created = append(edit.created, n)
 	}
-	return firsts
+	s.partitions += len(numbers)
+	return nil
 }
 
-// insert inserts topics. They are sorted by name, and their names are different.
-func (s *topics) insert(created []Topic) {
-	old := len(s.sorted)
-	s.sorted = append(s.sorted, make([]topic, len(created))...)
-	for i := len(created) - 1; i >= 0; i-- { // moves each topic once, from the end
-		t := &created[i]
-		at := sort.Search(old, func(k int) bool { return string(s.name(k)) >= t.Name })
-		copy(s.sorted[at+i+1:], s.sorted[at:old])
-		if len(t.Partitions) > 1 {
-			s.grown[t.Partitions[0]] = slices.Clone(t.Partitions)
+// insertTopics inserts topics whose partitions were created.
+func (t *topicTable) insertTopics(s *topicSummary, created []Topic) {
+	if len(created) == 0 {
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.insert(created)
+	s.topics += len(created)
+}
+
+func (t *topicTable) commit(index uint64) {
+	for t.batches.len() > 0 && t.batches.front().index <= index {
+		b := t.batches.front()
+		if b.index > t.load.replayedIndex {
+			t.load.add(b.number, b.partition, b.gap)
 		}
-		s.sorted[at+i] = s.addName([]byte(t.Name), t.Partitions[0])
-		old = at
+		b.partition.applied.end += b.count
+		b.partition.applied.bytes += uint64(b.bytes)
+		b.partition.bytes -= b.bytes
+		if len(t.waiters.first) > 0 {
+			t.waiters.wake(b.number, b.partition.applied.end)
+		}
+		t.batches.popFirst()
+	}
+	t.edits.commit(index, t.commitEdit)
+	t.summary.commit(index)
+}
+
+func (t *topicTable) commitEdit(edit *topicEdit) {
+	for _, n := range edit.created {
+		t.publish(n)
+		t.waiters.wake(n, math.MaxUint64)
+	}
+	for _, first := range edit.dropped {
+		t.policies.bytes -= len(t.policies.settings(first).encoded)
+	}
+	for _, n := range edit.deleted {
+		t.remove(n)
+		delete(t.grown, n)
+		t.noteDeleted(n)
+		t.policies.set(n, settings{})
+		t.waiters.wake(n, math.MaxUint64)
+	}
+	for i := range edit.altered {
+		t.policies.alter(&edit.altered[i])
+	}
+	for _, s := range edit.starts {
+		start := t.start(s.Partition)
+		*start = max(*start, s.Offset)
+	}
+	// A sweep visits all topics, so it waits until it can remove many.
+	live := t.summary.added().topics
+	if dead := len(t.sorted) - live; len(edit.deleted) > 0 && dead > 64+live/64 {
+		t.sweep()
 	}
 }
 
-// grow appends partitions to a topic.
-func (s *topics) grow(first uint32, numbers []uint32) {
-	if s.grown[first] == nil {
-		s.grown[first] = []uint32{first}
+func (t *topicTable) truncate(index uint64) {
+	for t.batches.len() > 0 && t.batches.back().index >= index {
+		b := t.batches.back()
+		b.partition.end -= b.count
+		b.partition.bytes -= b.bytes
+		t.batches.popLast()
 	}
-	s.grown[first] = append(s.grown[first], numbers...)
-	s.setNames(numbers, *s.namePosition(first))
+	if !t.log.hasBarrierFrom(index) {
+		return // there were only batches
+	}
+	for _, edit := range t.edits.truncate(index) {
+		for _, n := range edit.deleted {
+			t.setAdded(n, true)
+		}
+		for _, n := range edit.created {
+			t.remove(n)
+		}
+	}
+	t.summary.truncate(index)
+	t.sweep() // at once, because later entries use the numbers of the removed partitions again
 }
 
-// sweep removes topics and partitions that do not exist.
-func (s *topics) sweep() {
-	old := *s
-	s.sorted, s.names = s.sorted[:0], make([]byte, 0, len(s.names))
-	for _, t := range old.sorted {
-		if s.get(t.first, applied|pending) != nil {
-			s.sorted = append(s.sorted, s.addName(old.nameAt(t.name), t.first))
+// uncommitted has what the added entries change when they are committed.
+type uncommitted struct {
+	policies *policies
+	altered  map[uint32]settings // by the first partitions of the topics
+	starts   map[uint32]uint64
+}
+
+// uncommitted visits all uncommitted control entries, of which a leader has few.
+func (t *topicTable) uncommitted() uncommitted {
+	u := uncommitted{&t.policies, map[uint32]settings{}, map[uint32]uint64{}}
+	for edit := range t.edits.all() {
+		for _, a := range edit.altered {
+			u.altered[a.first] = u.settings(a.first).with(a.change)
+		}
+		for _, s := range edit.starts {
+			u.starts[s.Partition] = max(u.starts[s.Partition], s.Offset)
 		}
 	}
-	for first, numbers := range s.grown {
-		n := len(numbers)
-		for n > 0 && s.get(numbers[n-1], applied|pending) == nil {
-			n--
+	return u
+}
+
+// settings returns the settings of the topic with this first partition, after all added entries.
+func (u uncommitted) settings(first uint32) settings {
+	if s, altered := u.altered[first]; altered {
+		return s
+	}
+	return u.policies.settings(first)
+}
+
+// topicCursor says which topics the unfinished checkpoint has.
+type topicCursor struct {
+	lastName string
+	finished bool
+}
+
+func (t *topicTable) checkpoint(d *draft) {
+	d.nextPartition = t.summary.added().nextPartition
+	if d.number == 0 {
+		d.ancestors = t.summary.added().ancestors
+		t.cursor = topicCursor{}
+	}
+	if t.cursor.finished {
+		return
+	}
+	later := t.uncommitted()
+	var next partTopic
+	for i := t.after(t.cursor.lastName); i < len(t.sorted); i++ {
+		if d.freeBytes() == 0 {
+			d.unfinished = true
+			return
 		}
-		if n == 0 {
-			delete(s.grown, first)
-		} else if n < len(numbers) {
-			s.grown[first] = numbers[:n]
+		first := t.sorted[i].first
+		if t.get(first, added) == nil {
+			continue
+		}
+		next = partTopic{string(t.name(i)), later.settings(first), t.numbers(first, added), next.usage[:0]}
+		for _, n := range next.partitions {
+			p := t.get(n, added)
+			next.usage = append(next.usage, Usage{max(*t.start(n), later.starts[n]), p.end, p.applied.bytes + uint64(p.bytes)})
+		}
+		d.encodedTopics = appendTopic(d.encodedTopics, &next)
+		t.cursor.lastName = next.name
+	}
+	t.cursor.finished = true
+}
+
+func (t *topicTable) checkpointBytes() int {
+	const partitionBytes = 14
+	return len(t.names) + partitionBytes*t.summary.added().partitions + t.policies.bytes
+}
+
+// addPart adds the topics of a checkpoint. If the catalog knows a topic already, the checkpoint must agree with it.
+func (t *topicTable) addPart(e *entry) error {
+	edit, s := t.edits.push(e, topicEdit{}), t.summary.change(e)
+	if !e.loading && e.part.nextPartition != s.nextPartition {
+		return fmt.Errorf("%w: checkpoint with next partition %d, not %d", ErrMalformed, e.part.nextPartition, s.nextPartition)
+	}
+	s.nextPartition = e.part.nextPartition
+	if e.beginsCheckpoint() {
+		s.ancestors = e.part.ancestors
+	}
+	var unknown []Topic
+	at := 0 // both are sorted by name, so the next topic is often the right one
+	for i := range e.part.topics {
+		topic := &e.part.topics[i]
+		if at >= len(t.sorted) || string(t.name(at)) != topic.name {
+			at = t.search(topic.name)
+		}
+		first, found := t.findFrom(at, topic.name, added)
+		at++
+		if !found && e.loading {
+			unknown = append(unknown, Topic{topic.name, topic.partitions})
+			if err := t.createPartitions(s, edit, topic.partitions, topic.usage); err != nil {
+				return err
+			}
+			edit.altered = append(edit.altered, alteration{topic.partitions[0], topic.partitions, topic.settings})
+			continue
+		}
+		if !found || !slices.Equal(topic.partitions, t.numbers(first, added)) {
+			return fmt.Errorf("%w: checkpoint of topic %q with partitions %d", ErrMalformed, topic.name, topic.partitions)
+		}
+		for k, n := range topic.partitions {
+			if end := t.get(n, added).end; end != topic.usage[k].End {
+				return fmt.Errorf("%w: checkpoint of partition %d with end offset %d: it ends at %d", ErrMalformed, n, topic.usage[k].End, end)
+			}
 		}
 	}
+	t.insertTopics(s, unknown)
+	return nil
 }

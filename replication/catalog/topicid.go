@@ -51,22 +51,23 @@ func readAncestors(d *field.Reader) (l ancestors) {
 }
 
 // retireCluster makes the cluster an ancestor, unless its id is unknown. It forgets ancestors whose topics were all deleted. The
-// caller holds c.mu.
-func (c *Catalog) retireCluster() {
-	all := slices.Clone(c.added.ancestors)
-	if c.cluster != 0 {
-		all = append(all, ancestor{c.cluster, c.added.nextPartition})
+// caller holds the lock.
+func (t *topicTable) retireCluster() {
+	s := &t.summary.committed
+	all := slices.Clone(s.ancestors)
+	if t.cluster != 0 {
+		all = append(all, ancestor{t.cluster, s.nextPartition})
 	}
 	needed := map[int]bool{}
-	for _, t := range c.topics.sorted {
-		if c.topics.get(t.first, added) != nil {
-			needed[all.of(t.first)] = true
+	for _, topic := range t.sorted {
+		if t.get(topic.first, added) != nil {
+			needed[all.of(topic.first)] = true
 		}
 	}
-	c.cluster, c.added.ancestors = 0, nil
+	t.cluster, s.ancestors = 0, nil
 	for i, a := range all {
 		if needed[i] {
-			c.added.ancestors = append(c.added.ancestors, a)
+			s.ancestors = append(s.ancestors, a)
 		}
 	}
 }
@@ -75,18 +76,18 @@ func (c *Catalog) retireCluster() {
 func (c *Catalog) SetCluster(id uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.cluster = id
+	c.topics.cluster = id
 }
 
-// TopicID returns the id of a topic. It is for readers.
-func (c *Catalog) TopicID(t Topic) TopicID {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	return c.topicID(t.Partitions[0])
+// TopicID returns the id of a topic.
+func (r *Reader) TopicID(t Topic) TopicID {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	return r.topics.topicID(t.Partitions[0])
 }
 
-func (c *Catalog) topicID(first uint32) (id TopicID) {
-	cluster, older := c.cluster, c.applied.ancestors
+func (t *topicTable) topicID(first uint32) (id TopicID) {
+	cluster, older := t.cluster, t.summary.committed.ancestors
 	if i := older.of(first); i < len(older) {
 		cluster = older[i].cluster
 	}
@@ -96,12 +97,12 @@ func (c *Catalog) topicID(first uint32) (id TopicID) {
 	return id
 }
 
-// LookupID is like [Catalog.Lookup] for the topic with an id.
-func (c *Catalog) LookupID(id TopicID) (Topic, bool) {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	t, found := c.topics.with(binary.BigEndian.Uint32(id[4:]), applied)
-	if !found || c.topicID(t.Partitions[0]) != id {
+// LookupID is like [Reader.Lookup] for the topic with an id.
+func (r *Reader) LookupID(id TopicID) (Topic, bool) {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	t, found := r.topics.with(binary.BigEndian.Uint32(id[4:]), applied)
+	if !found || r.topics.topicID(t.Partitions[0]) != id {
 		return Topic{}, false
 	}
 	return t, true

@@ -11,9 +11,9 @@ import (
 // id returns the id of a topic, and checks that it finds the topic.
 func (p *producerLog) id(name string) TopicID {
 	p.Helper()
-	want, _ := p.Lookup(name)
-	id := p.TopicID(want)
-	got, _ := p.LookupID(id)
+	want, _ := p.Reader().Lookup(name)
+	id := p.Reader().TopicID(want)
+	got, _ := p.Reader().LookupID(id)
 	require.Equal(p, want, got)
 	return id
 }
@@ -26,7 +26,7 @@ func (p *producerLog) commitChanges(changes ...Change) {
 // restored returns the catalog of a new cluster with a copy of the log.
 func (p *producerLog) restored(cluster uint64) *producerLog {
 	former := p.reloaded()
-	former.SetCluster(p.cluster)
+	former.SetCluster(p.topics.cluster)
 	former.Refound(1, FirstLevel)
 	next := former.reloaded()
 	next.SetCluster(cluster)
@@ -55,11 +55,11 @@ func TestTopicIDs(t *testing.T) {
 		seen[c.id("a")] = true
 		require.Equal(t, c.id("a"), c.restored(9).id("a"))
 		for _, id := range []TopicID{{}, a, secondPartition, otherCluster} {
-			_, found := c.LookupID(id)
+			_, found := c.Reader().LookupID(id)
 			require.False(t, found)
 		}
 	}
-	require.Len(t, first.restored(9).restored(11).restored(13).applied.ancestors, 2, "the others have no topics")
+	require.Len(t, first.restored(9).restored(11).restored(13).topics.summary.committed.ancestors, 2, "the others have no topics")
 }
 
 func TestTopicIDsAfterManyDeletions(t *testing.T) {
@@ -78,12 +78,12 @@ func TestProducerContinuesInRecreatedTopic(t *testing.T) {
 	id, other := p.issue(0), p.issue(0)
 	p.has(inB+1, 0, header(id, 0, 0, 2))
 	p.Commit(p.has(inB+1, 2, header(id, 0, 2, 3)))
-	require.Equal(t, map[uint32][]ProducerState{inB: nil, inB + 1: {{id, 0, 4, 2, -1}}}, p.Producers([]uint32{inB, inB + 1}))
+	require.Equal(t, map[uint32][]ProducerState{inB: nil, inB + 1: {{id, 0, 4, 2, -1}}}, p.Reader().Producers().In([]uint32{inB, inB + 1}))
 	for _, next := range []int32{5, 6} {
 		p.commitChanges(changeOf(Delete, "b", 0, nil))
 		p.commitChanges(changeOf(Create, "b", 1, nil))
 		p.commitChanges(changeOf(Grow, "b", 2, nil))
-		b, _ := p.Lookup("b")
+		b, _ := p.Reader().Lookup("b")
 		for _, c := range []*producerLog{p, p.reloaded()} {
 			c.check("new", b.Partitions[1], header(id, 0, next, 1))
 			c.check("new", b.Partitions[1], header(id, 0, 0, 2))

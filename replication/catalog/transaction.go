@@ -159,43 +159,78 @@ func (s *openSet) firstOpen(partition uint32) uint64 {
 	return math.MaxUint64
 }
 
-// transactions is what the catalog knows about transactions. While the catalog is incomplete, it may lack some.
-type transactions struct {
-	// For readers.
-	open    openSet
-	aborted *abortedSet
+var (
+	controlForget       = defineControl(0x16) // forgets aborted ranges
+	controlTransactions = defineControl(0x17) // transactions of a checkpoint
+)
 
-	forgotten *abortedSet // nil unless [Catalog.KeepForgotten] was called
+// transactionTable has the open transactions and the aborted ranges. While the catalog is incomplete, some may be missing.
+type transactionTable struct {
+	topics  *topicTable
+	waiters *waiters
 
-	events queue[event]    // added, and not committed
-	epochs map[int64]int16 // of the producers with an open transaction after all added entries
+	open          openSet
+	aborted       *abortedSet
+	forgottenUpTo versioned[uint64] // see watermark.View.Forgotten
+	forgotten     *abortedSet       // nil unless [Catalog.KeepForgotten] was called
+
+	events    queue[event]    // added, and not committed
+	epochs    map[int64]int16 // of the producers with an open transaction after all added entries
+	loadSteps effects[loadStep]
 
 	// An incomplete catalog collects the state in a checkpoint, and the events since its first part. Otherwise both are nil.
 	loading *transactionState
 	later   []event
 }
 
-func newTransactions() transactions {
-	return transactions{open: newOpenSet(), aborted: newAbortedSet(nil), epochs: map[int64]int16{}}
+func (t *transactionTable) reset(*origin) {
+	*t = transactionTable{topics: t.topics, waiters: t.waiters, open: newOpenSet(), aborted: newAbortedSet(nil), epochs: map[int64]int16{}}
 }
 
-// add adds the events of a batch in the entry with this index and this global offset.
-func (t *transactions) add(index, global uint64, r *batch.Row, h *batch.Header, body []byte) error {
-	if h.Transactional() {
-		t.events.push(event{Marker{Producer: h.ProducerID, Epoch: h.ProducerEpoch}, index, r.Partition, r.Offset, global})
+func (t *transactionTable) add(e *entry) error {
+	switch e.control {
+	case controlForget:
+		return t.addForget(e)
+	case controlTransactions:
+		return t.addTransactions(e)
+	case controlPart:
+		t.loadSteps.push(e, loadStep{first: e.loading && e.beginsCheckpoint(), last: e.completes})
 	}
-	if !batch.Control(body) {
+	for i := range e.tracked {
+		if err := t.addBatch(e, &e.tracked[i]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (t *transactionTable) commit(index uint64) {
+	t.commitEvents(index)
+	t.loadSteps.commit(index, t.load)
+	before := t.forgottenUpTo.committed
+	t.forgottenUpTo.commit(index)
+	if t.forgottenUpTo.committed > before {
+		t.forget(t.forgottenUpTo.committed)
+	}
+}
+
+// addBatch adds the events of a batch.
+func (t *transactionTable) addBatch(e *entry, b *trackedBatch) error {
+	if h := &b.header; h.Transactional() {
+		t.events.push(event{Marker{Producer: h.ProducerID, Epoch: h.ProducerEpoch}, e.Index, b.row.Partition, b.row.Offset, e.offset})
+	}
+	if !batch.Control(b.body) {
 		return nil
 	}
-	markers, err := Markers(body)
+	markers, err := Markers(b.body)
 	for _, m := range markers {
-		t.events.push(event{Marker: m, index: index})
+		t.events.push(event{Marker: m, index: e.Index})
 		t.noteEpoch(m)
 	}
 	return err
 }
 
-func (t *transactions) noteEpoch(m Marker) {
+func (t *transactionTable) noteEpoch(m Marker) {
 	switch m.Kind {
 	case Begin:
 		t.epochs[m.Producer] = m.Epoch
@@ -204,16 +239,17 @@ func (t *transactions) noteEpoch(m Marker) {
 	}
 }
 
-// truncate removes the added events from an index on.
-func (t *transactions) truncate(index uint64) {
+func (t *transactionTable) truncate(index uint64) {
 	for t.events.len() > 0 && t.events.back().index >= index {
 		t.events.popLast()
 	}
+	t.loadSteps.truncate(index)
+	t.forgottenUpTo.truncate(index)
 	t.findEpochs()
 }
 
 // findEpochs computes t.epochs from scratch.
-func (t *transactions) findEpochs() {
+func (t *transactionTable) findEpochs() {
 	clear(t.epochs)
 	for producer, open := range t.open.byProducer {
 		t.epochs[producer] = open.epoch
@@ -224,7 +260,7 @@ func (t *transactions) findEpochs() {
 }
 
 // apply applies a committed event, and returns the ranges of the transaction that it ends.
-func (t *transactions) apply(e *event) []*openRange {
+func (t *transactionTable) apply(e *event) []*openRange {
 	ended, aborted := t.open.apply(e)
 	if aborted {
 		for _, r := range ended {
@@ -234,27 +270,26 @@ func (t *transactions) apply(e *event) []*openRange {
 	return ended
 }
 
-// commitTransactions applies the added events up to an index. The caller holds c.mu.
-func (c *Catalog) commitTransactions(index uint64) {
-	t := &c.transactions
+// commitEvents applies the added events up to an index. The caller holds the lock.
+func (t *transactionTable) commitEvents(index uint64) {
 	for ; t.events.len() > 0 && t.events.front().index <= index; t.events.popFirst() {
 		e := t.events.front()
 		if t.loading != nil {
 			t.later = append(t.later, *e)
 		}
 		for _, r := range t.apply(e) {
-			if c.waiters[r.partition] == nil {
+			if t.waiters.first[r.partition] == nil {
 				continue
 			}
-			if p := c.topics.get(r.partition, applied); p != nil {
-				c.wake(r.partition, p.applied.end)
+			if p := t.topics.get(r.partition, applied); p != nil {
+				t.waiters.wake(r.partition, p.applied.end)
 			}
 		}
 	}
 }
 
 // abortAll aborts the open transactions. All events must be committed.
-func (t *transactions) abortAll() {
+func (t *transactionTable) abortAll() {
 	if planted.Bug("transaction survives restore") {
 		return
 	}
@@ -279,26 +314,28 @@ func (t *openTransaction) describe() Transaction {
 	return d
 }
 
-// OpenTransactions returns the open transactions, sorted by producer. It is for readers.
-func (c *Catalog) OpenTransactions() (open []Transaction) {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	for _, t := range c.transactions.open.sorted() {
+// TransactionReader is the part of a [Reader] that knows all transactions. [Reader.View] has those of one partition.
+type TransactionReader struct{ *tables }
+
+// Open returns the open transactions, sorted by producer.
+func (r TransactionReader) Open() (open []Transaction) {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	for _, t := range r.transactions.open.sorted() {
 		open = append(open, t.describe())
 	}
 	return open
 }
 
-// CompactionLimit returns the index before the first batch of an open transaction in a compacted topic, or math.MaxUint64. It is
-// for readers.
-func (c *Catalog) CompactionLimit() uint64 {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
+// CompactionLimit returns the index before the first batch of an open transaction in a compacted topic, or math.MaxUint64.
+func (r TransactionReader) CompactionLimit() uint64 {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
 	limit := uint64(math.MaxUint64)
-	for _, t := range c.transactions.open.byProducer {
-		for _, r := range t.ranges {
-			if c.policies.policy(r.partition).Compact {
-				limit = min(limit, r.firstIndex-1)
+	for _, t := range r.transactions.open.byProducer {
+		for _, batches := range t.ranges {
+			if r.topics.policies.policy(batches.partition).Compact {
+				limit = min(limit, batches.firstIndex-1)
 			}
 		}
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -78,7 +79,7 @@ func TestCheckpointBetweenTransactions(t *testing.T) {
 					b = placed{0, markerBatch(Marker{Commit + MarkerKind(rng.IntN(2)), producer, 0})}
 				}
 				add(storage.KindBatches, tableOf(led, b), rng.IntN(8) == 0)
-				if body := led.EncodeForget(led.LogView().Decided / 2); body != nil && rng.IntN(8) == 0 {
+				if body := led.EncodeForget(led.Reader().LogView().Decided / 2); body != nil && rng.IntN(8) == 0 {
 					add(storage.KindControl, body, false)
 				}
 			}
@@ -97,7 +98,7 @@ func TestCheckpointBetweenTransactions(t *testing.T) {
 		for _, c := range all {
 			c.Commit(math.MaxUint64)
 		}
-		require.Equal(t, led.Forgotten(), late.Forgotten(), seed)
+		require.Equal(t, led.Reader().Watermarks().Forgotten, late.Reader().Watermarks().Forgotten, seed)
 		require.Equal(t, led.transactions.open.byProducer, late.transactions.open.byProducer, seed)
 		for n := range uint32(4) {
 			require.Equal(t, led.transactions.open.firstOpen(n), late.transactions.open.firstOpen(n), seed)
@@ -111,29 +112,29 @@ func TestCheckpointBetweenTransactions(t *testing.T) {
 func TestViewOutlivesForgetting(t *testing.T) {
 	c, body := newProducerLog(t).Catalog, transactionalBatch(7)
 	commitBatches(t, c, placed{0, markerBatch(Marker{Begin, 7, 0})}, placed{inA, body}, placed{0, markerBatch(Marker{Abort, 7, 0})})
-	view, err := c.View(inA)
+	view, err := c.Reader().View(inA)
 	require.NoError(t, err)
-	applyControl(t, c, c.EncodeForget(c.Applied()))
-	require.Zero(t, c.AbortedRanges())
+	applyControl(t, c, c.EncodeForget(c.Reader().Applied()))
+	require.Zero(t, c.Reader().Transactions().AbortedRanges())
 	aborted, err := view.Aborted(inA, 0, body)
 	require.NoError(t, err)
 	require.True(t, aborted)
 
-	c.SetPurged(0)
-	_, err = c.LogView().Aborted(inA, 0, body)
+	c.SetDurable(watermark.State{})
+	_, err = c.Reader().LogView().Aborted(inA, 0, body)
 	require.ErrorIs(t, err, ErrIncomplete, "the log of this node still has the batch")
-	require.False(t, c.CoversLog())
+	require.False(t, c.Reader().CoversLog())
 }
 
 func TestOpenTransactionKeepsItsSequence(t *testing.T) {
 	p := newProducerLog(t)
-	p.maxProducers = 20
+	p.producers.maxPairs = 20
 	id := p.issue(0)
 	commitBatches(t, p.Catalog, placed{0, markerBatch(Marker{Begin, id, 0})}, placed{inA, transactionalBatch(id)})
 	for range 100 {
 		p.Commit(p.has(inA, 0, header(p.issue(0), 0, 0, 1)))
 	}
-	require.NotZero(t, p.EvictedProducers())
+	require.NotZero(t, p.Reader().Producers().Evicted())
 	p.check("duplicate of offset 0 in entry 4", inA, header(id, 0, 0, 1))
 }
 
@@ -141,7 +142,7 @@ func TestOpenTransactionKeepsItsSequence(t *testing.T) {
 func TestEvictionDoesNotDependOnCommitSteps(t *testing.T) {
 	remembered := func(stepwise bool) []ProducerState {
 		p := newProducerLog(t)
-		p.maxProducers = 20
+		p.producers.maxPairs = 20
 		var ids []int64
 		for range 30 {
 			ids = append(ids, p.issue(0))
@@ -153,23 +154,23 @@ func TestEvictionDoesNotDependOnCommitSteps(t *testing.T) {
 			}
 		}
 		commitBatches(t, p.Catalog, placed{0, markerBatch(Marker{Commit, ids[0], 0})})
-		return p.Producers([]uint32{inA})[inA]
+		return p.Reader().Producers().In([]uint32{inA})[inA]
 	}
 	require.Equal(t, remembered(true), remembered(false))
 }
 
 func TestAbortsLeaveRoomForOthers(t *testing.T) {
 	c, alice, mallory := New(1, DefaultPolicy), OwnerOf("alice").id(1), OwnerOf("mallory").id(2)
-	for offset := uint64(0); c.MayBegin(mallory); offset++ {
+	for offset := uint64(0); c.Reader().Transactions().MayBegin(mallory); offset++ {
 		c.transactions.aborted.add(batchRange{pair{mallory, 0}, offset, offset, offset, offset})
 	}
-	require.Equal(t, MaxAborted/4*3, c.AbortedRanges())
-	require.True(t, c.MayBegin(alice))
+	require.Equal(t, MaxAborted/4*3, c.Reader().Transactions().AbortedRanges())
+	require.True(t, c.Reader().Transactions().MayBegin(alice))
 	for partition := range uint32(MaxTransactionPartitions) { // of a transaction that was open
 		c.transactions.aborted.add(batchRange{pair: pair{mallory, 1 + partition}})
 	}
-	require.False(t, c.MayBegin(mallory))
-	require.True(t, c.MayBegin(alice))
+	require.False(t, c.Reader().Transactions().MayBegin(mallory))
+	require.True(t, c.Reader().Transactions().MayBegin(alice))
 }
 
 func TestDamageInATransactionIsNotSkipped(t *testing.T) {

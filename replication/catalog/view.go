@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"math"
+	"sync"
 
 	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/storage/batch"
@@ -11,24 +12,24 @@ import (
 
 // Outcomes knows the aborted batches. A reader must get it before it reads the batches. It may be used concurrently.
 type Outcomes struct {
-	catalog *Catalog
-	aborted *abortedSet // nil: the catalog does not know all
+	mu      *sync.RWMutex // of the catalog
+	aborted *abortedSet   // nil: the catalog does not know all
 }
 
-// outcomes returns the present outcomes. The caller holds c.mu.
-func (c *Catalog) outcomes() Outcomes {
-	if !c.applied.complete || c.applied.forgotten > c.purged {
+// outcomes returns the present outcomes. The caller holds the lock.
+func (s *tables) outcomes() Outcomes {
+	if !s.watermarks().KnowsOutcomes(s.durable) {
 		return Outcomes{}
 	}
-	return Outcomes{c, c.transactions.aborted}
+	return Outcomes{&s.mu, s.transactions.aborted}
 }
 
 // CoversLog reports whether the catalog is complete, knows each aborted batch in the node's log, and the object of each batch that has left
-// it. Only then can a snapshot of the log be restored. It is for readers.
-func (c *Catalog) CoversLog() bool {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	return c.outcomes().aborted != nil && !c.lacksObjects()
+// it. Only then can a snapshot of the log be restored.
+func (r *Reader) CoversLog() bool {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	return r.outcomes().aborted != nil && !r.lacksObjects()
 }
 
 // Aborted reports whether the batch that begins at an offset of a partition belongs to an aborted transaction. The error wraps
@@ -40,8 +41,8 @@ func (o Outcomes) Aborted(partition uint32, offset uint64, body []byte) (bool, e
 	if o.aborted == nil {
 		return false, fmt.Errorf("outcome of a transaction: %w", ErrIncomplete)
 	}
-	o.catalog.mu.RLock()
-	defer o.catalog.mu.RUnlock()
+	o.mu.RLock()
+	defer o.mu.RUnlock()
 	return o.aborted.has(pair{batch.ProducerID(body), partition}, offset), nil
 }
 
@@ -58,9 +59,9 @@ func (o Outcomes) AbortedAfter(index uint64) (first uint64) {
 	if o.aborted == nil {
 		return 0
 	}
-	o.catalog.mu.RLock()
+	o.mu.RLock()
 	ranges := o.aborted.all
-	o.catalog.mu.RUnlock()
+	o.mu.RUnlock()
 	for _, r := range ranges {
 		if from := max(r.firstIndex, index+1); from <= r.lastIndex {
 			first = min(cmp.Or(first, from), from)
@@ -78,19 +79,19 @@ type View struct {
 	Outcomes
 }
 
-// View returns the view of a partition, or an error of [Catalog.Usage]. It is for readers.
-func (c *Catalog) View(partition uint32) (View, error) {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	p := c.topics.get(partition, applied)
+// View returns the view of a partition, or an error of [Reader.Usage].
+func (r *Reader) View(partition uint32) (View, error) {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	p := r.topics.get(partition, applied)
 	switch {
 	case p != nil:
-		u := Usage{*c.topics.start(partition), p.applied.end, p.applied.bytes}
+		u := Usage{*r.topics.start(partition), p.applied.end, p.applied.bytes}
 		if planted.Bug("open records visible") {
-			return View{u, u.End, c.outcomes()}, nil
+			return View{u, u.End, r.outcomes()}, nil
 		}
-		return View{u, max(u.Start, min(u.End, c.transactions.open.firstOpen(partition))), c.outcomes()}, nil
-	case !c.applied.complete:
+		return View{u, max(u.Start, min(u.End, r.transactions.open.firstOpen(partition))), r.outcomes()}, nil
+	case !r.log.complete():
 		return View{}, ErrIncomplete
 	}
 	return View{}, ErrUnknown
@@ -106,15 +107,15 @@ type LogView struct {
 	Outcomes
 }
 
-// LogView returns the view of the whole log. It visits all open transactions, and is for readers.
-func (c *Catalog) LogView() LogView {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	v := LogView{c.appliedIndex, math.MaxUint64, c.outcomes()}
+// LogView returns the view of the whole log. It visits all open transactions.
+func (r *Reader) LogView() LogView {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	v := LogView{r.log.applied, math.MaxUint64, r.outcomes()}
 	if v.aborted == nil {
 		v.Decided = 0
 	}
-	for _, t := range c.transactions.open.byProducer {
+	for _, t := range r.transactions.open.byProducer {
 		if len(t.ranges) > 0 {
 			v.Decided, v.FirstOpen = min(v.Decided, t.ranges[0].firstIndex-1), min(v.FirstOpen, t.offset)
 		}

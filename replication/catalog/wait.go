@@ -9,7 +9,7 @@ import (
 // waitChunk is the number of positions for which Wait takes the lock once. A limit keeps a long list from delaying commits.
 const waitChunk = 128
 
-// AnyEntry is the Partition of a [Position] that waits until [Catalog.Applied] exceeds its Offset.
+// AnyEntry is the Partition of a [Position] that waits until [Reader.Applied] exceeds its Offset.
 const AnyEntry = math.MaxUint32
 
 // Position is an offset in a partition, at which a reader waits for a record.
@@ -26,12 +26,12 @@ type Position struct {
 // Wait waits until one of the partitions has a record at or after the given offset, or does not exist. It can also return
 // for no reason, so callers must check what has changed. It fails only when ctx ends. While the catalog is incomplete,
 // Wait also waits for partitions that it does not know. Wait modifies positions, so concurrent calls need separate slices.
-func (c *Catalog) Wait(ctx context.Context, positions ...Position) error {
+func (r *Reader) Wait(ctx context.Context, positions ...Position) error {
 	changed := make(chan struct{}, 1)
 	joined := 0
-	defer func() { c.leave(positions[:joined]) }()
+	defer func() { r.waiters.leave(positions[:joined]) }()
 	for chunk := range slices.Chunk(positions, waitChunk) {
-		n := c.join(chunk, changed)
+		n := r.waiters.join(chunk, changed)
 		joined += n
 		if n < len(chunk) {
 			return nil
@@ -45,53 +45,59 @@ func (c *Catalog) Wait(ctx context.Context, positions ...Position) error {
 	}
 }
 
+// waiters has the positions of the goroutines in [Reader.Wait]. The lock of the tables protects it.
+type waiters struct {
+	*tables
+	first map[uint32]*Position // by partition
+}
+
 // join adds positions to the waiters, and returns their number. It stops at a position that has nothing to wait for.
-func (c *Catalog) join(positions []Position, changed chan<- struct{}) int {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+func (l *waiters) join(positions []Position, changed chan<- struct{}) int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	for i := range positions {
 		w := &positions[i]
-		if c.reached(w) {
+		if l.reached(w) {
 			return i
 		}
-		w.changed, w.next = changed, c.waiters[w.Partition]
+		w.changed, w.next = changed, l.first[w.Partition]
 		if w.next != nil {
 			w.next.previous = w
 		}
-		c.waiters[w.Partition] = w
+		l.first[w.Partition] = w
 	}
 	return len(positions)
 }
 
 // reached reports whether a position has nothing to wait for.
-func (c *Catalog) reached(w *Position) bool {
+func (l *waiters) reached(w *Position) bool {
 	if w.Partition == AnyEntry {
-		return c.appliedIndex > w.Offset
+		return l.log.applied > w.Offset
 	}
-	p := c.topics.get(w.Partition, applied)
+	p := l.topics.get(w.Partition, applied)
 	if p == nil {
-		return c.applied.complete
+		return l.log.complete()
 	}
-	return p.applied.end > w.Offset && !c.heldBack(w)
+	return p.applied.end > w.Offset && !l.heldBack(w)
 }
 
 // heldBack reports whether a position waits for the end of a transaction.
-func (c *Catalog) heldBack(w *Position) bool {
-	return w.Stable && c.transactions.open.firstOpen(w.Partition) <= w.Offset
+func (l *waiters) heldBack(w *Position) bool {
+	return w.Stable && l.transactions.open.firstOpen(w.Partition) <= w.Offset
 }
 
 // leave removes positions from the waiters.
-func (c *Catalog) leave(positions []Position) {
+func (l *waiters) leave(positions []Position) {
 	for chunk := range slices.Chunk(positions, waitChunk) {
-		c.mu.Lock()
+		l.mu.Lock()
 		for i := range chunk {
-			c.unlink(&chunk[i])
+			l.unlink(&chunk[i])
 		}
-		c.mu.Unlock()
+		l.mu.Unlock()
 	}
 }
 
-func (c *Catalog) unlink(w *Position) {
+func (l *waiters) unlink(w *Position) {
 	if w.next != nil {
 		w.next.previous = w.previous
 	}
@@ -99,17 +105,17 @@ func (c *Catalog) unlink(w *Position) {
 	case w.previous != nil:
 		w.previous.next = w.next
 	case w.next != nil:
-		c.waiters[w.Partition] = w.next
+		l.first[w.Partition] = w.next
 	default:
-		delete(c.waiters, w.Partition)
+		delete(l.first, w.Partition)
 	}
 	w.changed, w.previous, w.next = nil, nil, nil
 }
 
 // wake wakes the waiters of a partition whose end offset is now end. math.MaxUint64 wakes all of them.
-func (c *Catalog) wake(partition uint32, end uint64) {
-	for w := c.waiters[partition]; w != nil; w = w.next {
-		if end == math.MaxUint64 || end > w.Offset && !c.heldBack(w) {
+func (l *waiters) wake(partition uint32, end uint64) {
+	for w := l.first[partition]; w != nil; w = w.next {
+		if end == math.MaxUint64 || end > w.Offset && !l.heldBack(w) {
 			select {
 			case w.changed <- struct{}{}:
 			default: // it was woken before
@@ -119,8 +125,8 @@ func (c *Catalog) wake(partition uint32, end uint64) {
 }
 
 // wakeAll wakes all waiters.
-func (c *Catalog) wakeAll() {
-	for partition := range c.waiters {
-		c.wake(partition, math.MaxUint64)
+func (l *waiters) wakeAll() {
+	for partition := range l.first {
+		l.wake(partition, math.MaxUint64)
 	}
 }

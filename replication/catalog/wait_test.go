@@ -28,7 +28,7 @@ func TestWait(t *testing.T) {
 		woken := map[string]bool{}
 		wait := func(name string, positions ...Position) {
 			go func() {
-				err := c.Wait(ctx, positions...)
+				err := c.Reader().Wait(ctx, positions...)
 				mu.Lock()
 				defer mu.Unlock()
 				woken[name] = err == nil
@@ -45,7 +45,7 @@ func TestWait(t *testing.T) {
 		}
 		wait("grown already", at(0, 0), at(7, 5)) // partition 7 does not exist
 		expect("grown already")
-		require.Empty(t, c.waiters)
+		require.Empty(t, c.waiters.first)
 
 		wait("1", at(1, 0))
 		wait("1 again", at(1, 0), at(1, 0))
@@ -60,7 +60,7 @@ func TestWait(t *testing.T) {
 		expect("1 from 1 on")
 		grow(2)
 		expect("1 and 2", "2")
-		require.Len(t, c.waiters, 1)
+		require.Len(t, c.waiters.first, 1)
 		change(t, c, Change{Op: Delete, Name: "a"})
 		expect("3")
 
@@ -70,7 +70,7 @@ func TestWait(t *testing.T) {
 		cancel()
 		synctest.Wait()
 		require.Equal(t, map[string]bool{"0": false, "0 again": false}, woken)
-		require.Empty(t, c.waiters, "nothing remains")
+		require.Empty(t, c.waiters.first, "nothing remains")
 	})
 }
 
@@ -87,7 +87,7 @@ func TestWaitAgain(t *testing.T) {
 		for _, grown := range []uint32{1, waitChunk, waitChunk + 1, n} {
 			woken := make(chan error, len(readers))
 			for _, positions := range readers {
-				go func() { woken <- c.Wait(t.Context(), positions...) }()
+				go func() { woken <- c.Reader().Wait(t.Context(), positions...) }()
 			}
 			synctest.Wait()
 			require.Empty(t, woken)
@@ -96,10 +96,10 @@ func TestWaitAgain(t *testing.T) {
 				require.NoError(t, <-woken)
 			}
 			for _, positions := range readers {
-				require.NoError(t, c.Wait(t.Context(), positions...), "the record is there already")
+				require.NoError(t, c.Reader().Wait(t.Context(), positions...), "the record is there already")
 				positions[grown-1].Offset++
 			}
-			require.Empty(t, c.waiters)
+			require.Empty(t, c.waiters.first)
 		}
 	})
 }
@@ -110,7 +110,7 @@ func TestWaitWhileIncomplete(t *testing.T) {
 		c := New(10, DefaultPolicy)
 		c.Reset(storage.Place{Index: 2, Offset: 1})
 		woken := false
-		go func() { woken = c.Wait(t.Context(), at(5, 0)) == nil }()
+		go func() { woken = c.Reader().Wait(t.Context(), at(5, 0)) == nil }()
 		synctest.Wait()
 		require.False(t, woken)
 		from := New(10, DefaultPolicy)
@@ -139,6 +139,6 @@ func BenchmarkWait(b *testing.B) {
 	cancel()
 	b.ReportAllocs()
 	for b.Loop() {
-		_ = c.Wait(ctx, positions...)
+		_ = c.Reader().Wait(ctx, positions...)
 	}
 }

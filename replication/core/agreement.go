@@ -71,7 +71,7 @@ func (c *Core) disputedDefaults() (disputed []catalog.Setting) {
 
 // Permitted returns the starts that the leader may append, and reuses the slice. It leaves out the partitions that depend on a default
 // retention to which a majority of the voters have not agreed.
-func (e Expiry) Permitted(topics *catalog.Catalog, starts []catalog.Start) []catalog.Start {
+func (e Expiry) Permitted(topics *catalog.Reader, starts []catalog.Start) []catalog.Start {
 	for _, setting := range e.Disputed {
 		starts = slices.DeleteFunc(starts, func(s catalog.Start) bool { return !topics.HasSetting(s.Partition, setting) })
 	}

@@ -41,15 +41,11 @@ var ErrInvalidAppend = errors.New("invalid append")
 type appendKind uint8
 
 const (
-	appendBatches     appendKind = iota // NewAppend, or a caller that fills in Data and Batches to avoid a copy
-	appendChanges                       // NewChanges
-	appendStarts                        // NewStarts
-	appendProducerID                    // NewProducerID
-	appendLevel                         // NewLevel
-	appendObject                        // NewObject
-	appendSweep                         // NewSweep
-	appendBucketState                   // NewBucketState
-	appendControl                       // newControl
+	appendBatches  appendKind = iota // NewAppend, or a caller that fills in Data and Batches to avoid a copy
+	appendProposal                   // NewControl
+	appendChanges                    // NewChanges: only one may be in flight
+	appendLevel                      // NewLevel: it depends on the members, and on the node's saved state
+	appendOwn                        // newOwnEntry
 )
 
 // Append is a request for one entry, and its result. [NewAppend], [NewChanges] and the other constructors
@@ -73,7 +69,7 @@ type Append struct {
 	// Err is nil if the append succeeded. It wraps storage.ErrTooLarge if the entry would exceed storage.MaxEntryBytes.
 	// After that error, and after one of package catalog, nothing was appended, and nothing will be.
 	Err error
-	// Index is the index of the entry. catalog.ProducerID returns the id of a new producer.
+	// Index is the index of the entry. catalog.ProducerReader.ID returns the id of a new producer.
 	Index uint64
 	// Term is the term of the entry. Copies is the number of voters on which it is known to be durable.
 	Term   uint64
@@ -84,13 +80,10 @@ type Append struct {
 	ChangeErrors []error
 
 	kind     appendKind
-	changes  []catalog.Change // of appendChanges
-	starts   []catalog.Start  // of appendStarts
-	settings uint64           // of appendStarts
-	level    catalog.Level    // of appendLevel
-	object   *catalog.Object  // of appendObject
-	bucket   *bucketChange    // of appendBucketState
-	control  []byte           // of appendSweep and appendControl: the body of the entry
+	changes  []catalog.Change  // of appendChanges
+	proposal *catalog.Proposal // of appendProposal
+	level    catalog.Level     // of appendLevel
+	control  []byte            // of appendOwn: the body of the entry
 
 	size      int    // bytes of MaxInFlightBytes that it uses
 	term      uint64 // in which it was proposed to raft
@@ -156,19 +149,13 @@ func NewChanges(changes ...catalog.Change) *Append {
 	return &Append{kind: appendChanges, changes: changes}
 }
 
-// NewStarts returns a request to move the first offsets of partitions. Readers do not see earlier records any more. A
-// smaller offset than the current one has no effect. If settings is not 0, it is that of an [Expiry], and nothing happens
-// if the settings of a topic have changed since.
-func NewStarts(settings uint64, starts ...catalog.Start) *Append {
-	return &Append{kind: appendStarts, starts: starts, settings: settings}
-}
+// NewControl returns a request for a control entry of the catalog. It fails with the errors of the proposal, and with [ErrNotLeader]
+// if the proposal is for another term.
+func NewControl(p *catalog.Proposal) *Append { return &Append{kind: appendProposal, proposal: p} }
 
-// NewProducerID returns a request to create a producer id: see [Append.Index].
-func NewProducerID() *Append { return &Append{kind: appendProducerID} }
-
-// newControl returns a request of the core itself for a control entry. No Output contains it.
-func (c *Core) newControl(body []byte) *Append {
-	return &Append{kind: appendControl, control: body, since: c.ticks}
+// newOwnEntry returns a request of the core itself for a control entry. No Output contains it.
+func (c *Core) newOwnEntry(body []byte) *Append {
+	return &Append{kind: appendOwn, control: body, since: c.ticks}
 }
 
 // Check returns the error with which [Core.Append] would reject the request as invalid, or nil.
@@ -176,10 +163,24 @@ func (a *Append) Check() error {
 	switch {
 	case a.kind != appendBatches && len(a.Batches) > 0:
 		return fmt.Errorf("%w: a control entry cannot have batches", ErrInvalidAppend)
-	case a.kind <= appendStarts && len(a.Batches)+len(a.changes)+len(a.starts) == 0:
+	case a.empty():
 		return fmt.Errorf("%w: it is empty", ErrInvalidAppend)
+	case a.kind == appendProposal:
+		return a.proposal.Err
 	}
 	return a.parse()
+}
+
+func (a *Append) empty() bool {
+	switch a.kind {
+	case appendBatches:
+		return len(a.Batches) == 0
+	case appendProposal:
+		return a.proposal == nil || a.proposal.Empty()
+	case appendChanges:
+		return len(a.changes) == 0
+	}
+	return false
 }
 
 // parse reads the headers of the batches.
@@ -394,7 +395,7 @@ func (c *Core) propose(a *Append) {
 // queue makes an append wait until this node can propose it. Control entries of the core cannot wait, because they describe
 // the end of the log.
 func (c *Core) queue(a *Append) {
-	if a.kind == appendControl {
+	if a.kind == appendOwn {
 		c.abortCheckpoint(a)
 		c.appends.complete(a, nil)
 		return
@@ -405,23 +406,35 @@ func (c *Core) queue(a *Append) {
 // encode returns the data of the entry for an append. It returns nil if the append needs no entry, or must wait.
 func (c *Core) encode(a *Append) []byte {
 	switch a.kind {
-	case appendSweep, appendControl:
+	case appendOwn:
 		return control(a.control)
-	case appendObject:
-		return c.encodeObject(a)
-	case appendBucketState:
-		return c.encodeBucketState(a)
+	case appendProposal:
+		return c.encodeProposal(a)
 	case appendChanges:
 		return c.encodeChanges(a)
-	case appendStarts:
-		return c.encodeStarts(a)
 	case appendLevel:
 		return c.encodeLevel(a)
-	case appendProducerID:
-		return control(c.catalog.EncodeID(uint64(c.st.self))) // the incarnation is random
 	default:
 		return c.encodeBatches(a)
 	}
+}
+
+// encodeProposal returns the data of a control entry of the catalog. It returns nil if the append is refused.
+func (c *Core) encodeProposal(a *Append) []byte {
+	p := a.proposal
+	if p.Conditional && !c.addProposed(a) {
+		return nil
+	}
+	if p.Term != nil && *p.Term != c.term {
+		c.appends.reject(a, c.leader, ErrNotLeader)
+		return nil
+	}
+	body, err := c.catalog.Encode(p, catalog.Leader{Term: c.term, Incarnation: uint64(c.st.self)})
+	if err != nil {
+		c.refuse(refusal{append: a, err: err})
+		return nil
+	}
+	return control(body)
 }
 
 // encodeBatches returns the data of an entry with batches. It returns nil if the append is refused, or the log has them all.

@@ -22,7 +22,7 @@ type appends struct {
 func (s *appends) complete(a *Append, err error) {
 	s.bytes -= a.size
 	a.Err = err
-	if a.kind != appendControl {
+	if a.kind != appendOwn {
 		s.done = append(s.done, a)
 	}
 }

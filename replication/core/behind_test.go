@@ -45,8 +45,8 @@ func TestLimitAndCompactedTopicAtOnce(t *testing.T) {
 	for _, restart := range []bool{false, true} {
 		h := startTwoTopics(t)
 		h.cleanAll(h.nodes)
-		moved := h.limits().Moved
-		h.until(func() bool { return h.limits().Moved > moved }, func() { h.tick(nil, 1) })
+		moved := h.limits().LastRaise.Index
+		h.until(func() bool { return h.limits().LastRaise.Index > moved }, func() { h.tick(nil, 1) })
 		h.compactWithLag()
 		if restart {
 			h.restartAll()

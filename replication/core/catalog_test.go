@@ -207,7 +207,8 @@ func TestIdleLogDoesNotGrow(t *testing.T) {
 	n.create("a")
 	n.fill(4, 0, 1)
 	s.tick(nil, 300)
-	require.Positive(t, n.core.Catalog().Limits().Time)
+	_, latest := n.core.Catalog().Clock().Time()
+	require.Positive(t, latest)
 	last := n.core.Status().Last
 	s.tick(nil, 1000)
 	require.Equal(t, last, n.core.Status().Last)

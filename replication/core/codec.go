@@ -127,7 +127,7 @@ func (m *Message) Encode(reserve int) [][]byte {
 		b = appendIDs(b, m.Founders)
 	case KindReport:
 		r := &m.Report
-		b = field.AppendUvarints(b, r.First, r.Commit, r.End, r.Last, uint64(r.Clock), r.Compacted, r.Since, uint64(r.Room), r.Checkpoint)
+		b = field.AppendUvarints(b, r.First, r.Commit, r.End, r.Last, uint64(r.Clock), r.Compacted.Index, r.Compacted.Epoch, uint64(r.Room), r.Checkpoint)
 		b = field.AppendUvarints(b, r.Wanted, uint64(r.Wake), r.Purged)
 		b = append(b, byte(r.MaxLevel))
 		b = field.AppendUvarints(b, r.SeenClaim, r.Retention.Millis, r.Retention.Bytes, r.Retention.BucketKeepMillis)
@@ -468,7 +468,7 @@ func (r *messageReader) entry(f *entryFields, term, index *uint64) {
 
 func (r *messageReader) report() Report {
 	s := Report{First: r.Uvarint(), Commit: r.Uvarint(), End: r.Uvarint(), Last: r.Uvarint(), Clock: int64(r.Uvarint())}
-	s.Compacted, s.Since = r.Uvarint(), r.Uvarint()
+	s.Compacted.Index, s.Compacted.Epoch = r.Uvarint(), r.Uvarint()
 	if s.Room = Room(r.Byte()); s.Room > RoomForNone {
 		r.Fail("room is more than 2")
 	}
@@ -485,8 +485,8 @@ func (m *Message) appendStored(b []byte) [][]byte {
 		return [][]byte{append(b, 0)}
 	}
 	s, from := m.Stored, &m.Source
-	b = field.AppendUvarints(append(b, 1), from.Compacted, from.Since, from.Moved, from.Decided, from.Forgotten, from.Tiered, s.Through)
-	b = appendPlace(appendPlace(b, &from.Origin), &s.Upto)
+	b = field.AppendUvarints(append(b, 1), from.Compacted.Index, from.Compacted.Epoch, from.Raise, from.Decided, from.Forgotten, from.Tiered, s.Through)
+	b = appendPlace(appendPlace(b, &m.Origin), &s.Upto)
 	b = append(b, s.Format)
 	b = binary.LittleEndian.AppendUint32(b, s.Seed)
 	return [][]byte{binary.AppendUvarint(b, uint64(len(s.Bytes))), s.Bytes}
@@ -501,10 +501,10 @@ func (r *messageReader) stored(m *Message) {
 		return
 	}
 	s, from := &storage.Stored{}, &m.Source
-	from.Compacted, from.Since, from.Moved = r.Uvarint(), r.Uvarint(), r.Uvarint()
+	from.Compacted.Index, from.Compacted.Epoch, from.Raise = r.Uvarint(), r.Uvarint(), r.Uvarint()
 	from.Decided, from.Forgotten, from.Tiered = r.Uvarint(), r.Uvarint(), r.Uvarint()
 	m.Stored, s.Through = s, r.Uvarint()
-	from.Origin, s.Upto = r.place(), r.place()
+	m.Origin, s.Upto = r.place(), r.place()
 	s.Format, s.Seed = r.Byte(), r.Uint32()
 	s.Bytes = r.long()
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/zue-log/zue/replication/internal/planted"
+	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -19,7 +20,7 @@ import (
 //
 // A tombstone may be gone elsewhere although this node still has an older record of its key. So it begins with an empty
 // log unless the cluster has never removed tombstones, and begins again if the limit for tombstones has risen. Members
-// answer only if their own logs have no such records. README.md explains why that is enough.
+// answer only if their own logs have no such records. docs/internals/watermarks.md explains why that is enough.
 
 // maxCopyBytes bounds the entries of one answer. A single entry may exceed it. Only one request is in flight while the
 // answer before it is written, so a smaller value would make the copy slow if the members are far from each other.
@@ -28,8 +29,7 @@ const maxCopyBytes = 4 << 20
 // target is what the state has about a node that copies entries until its log ends at a place. Index is 0 if it does not.
 type target struct {
 	storage.Place
-	moved uint64 // catalog.Limits.Moved of the members that it copies from
-	met   uint64 // state.met of the leader that sent the snapshot; it covers the entries after the place
+	watermark.Transfer
 }
 
 // copier copies the entries of a range of indexes from other members. Only the goroutine that does its step uses writer.
@@ -91,9 +91,9 @@ func (c *Core) needsCopy(s *snapshot, term uint64) bool {
 // startCopy stops raft, and copies the entries before a leader's snapshot.
 func (c *Core) startCopy(s *snapshot) {
 	c.stopRaft()
-	c.st.commit, c.st.applied, c.st.target = c.applied, c.applied, target{Place: s.Place, met: s.met}
+	c.st.commit, c.st.applied, c.st.target = c.applied, c.applied, target{s.Place, watermark.Transfer{LeaderMetRaise: s.metRaise}}
 	if c.copied.Index == c.applied { // the leader has cleaned more during the last copy, which this one continues
-		c.st.target.moved = c.copied.moved
+		c.st.target.SourceRaise = c.copied.SourceRaise
 	}
 	c.st.confs = []confAt{{s.Index, s.conf}}
 	c.learnSnapshot(s)
@@ -127,8 +127,8 @@ func (c *Core) continueCopy() {
 
 // endCopy starts raft when the log ends at the target.
 func (c *Core) endCopy() {
-	c.copied, c.st.moved = c.st.target, max(c.st.moved, c.st.target.moved)
-	c.st.met = min(c.st.target.moved, c.st.target.met) // the members that answer are not behind
+	c.watermarks.FinishTransfer(c.st.target.Transfer)
+	c.copied = c.st.target
 	c.st.commit, c.st.applied, c.st.target = c.st.target.Index, c.st.target.Index, target{}
 	c.saveState(c.startOrFail)
 }
@@ -159,7 +159,8 @@ func (c *Core) tickCopy() {
 	p := c.copier
 	if p.step == nil && !p.saving && c.ticks-p.asked >= uint64(c.cfg.ElectionTicks) {
 		if planted.Bug("unfinished copy") {
-			p.next = &Message{Stored: &storage.Stored{Through: p.end.Index}, Source: Source{Moved: c.st.target.moved}}
+			p.next = &Message{Stored: &storage.Stored{Through: p.end.Index}}
+			p.next.Source.Raise = c.st.target.SourceRaise
 			c.useStored()
 			return
 		}
@@ -187,11 +188,9 @@ func (c *Core) askNext() {
 func (c *Core) answerCopy(m *Message) {
 	answer := &Message{Kind: KindStored, To: m.From, FirstIndex: m.FirstIndex, LastIndex: m.LastIndex}
 	has := c.raft != nil && m.FirstIndex <= min(c.visible, m.LastIndex)
-	if has && c.limitsCoverLog() && !c.Behind() && !c.outdated() {
-		limits := c.catalog.Limits()
-		answer.Source = Source{Compacted: c.retention.compacted(limits.CompactSince), Since: limits.CompactSince, Moved: limits.Moved}
-		answer.Source.Decided, answer.Source.Forgotten = c.st.purged, c.catalog.Forgotten()
-		answer.topics, answer.catchUp = c.catalog, true
+	if source, ok := c.watermarks.Offer(c.view()); ok && has {
+		answer.Source = source
+		answer.topics, answer.catchUp = c.catalog.Reader(), true
 	}
 	c.post(answer)
 }
@@ -211,16 +210,16 @@ func (c *Core) takeStored(m *Message) {
 // helps reports whether an answer has the next entries, and this node can use them or must begin its copy again.
 func (c *Core) helps(m *Message) bool {
 	p := c.copier
-	if m.Stored == nil || m.Stored.Through <= p.after || m.Source.Decided < min(c.st.purged, m.Stored.Through) {
+	if m.Stored == nil || m.Stored.Through <= p.after || !c.watermarks.KeepsPurged(m.Source, m.Stored.Through) {
 		return false
 	}
 	if t := &c.st.target; t.Index > 0 {
 		// A sender with an earlier limit is the last resort, because the copy then begins again. Waiting could deadlock: the
 		// sender learns the later limit only from a leader, and the election may need this node's vote.
 		// So is a sender whose log begins after the target: the leader may send the same target again and again.
-		return m.Source.Moved >= t.moved && m.Source.Origin.Index <= t.Index || p.exhausted(p.members)
+		return t.Prefers(m.Source) && m.Origin.Index <= t.Index || p.exhausted(p.members)
 	}
-	return c.fitsLimits(&m.Source)
+	return c.watermarks.MayMix(c.view(), m.Source)
 }
 
 // useStored writes the next answer, and asks for the one after it in the meantime.
@@ -231,20 +230,20 @@ func (c *Core) useStored() {
 		return
 	}
 	p.next = nil
-	senderTieredMore := m.Source.Tiered > c.catalog.Tiered()
 	if planted.Bug("tiered not copied") {
-		senderTieredMore = false
+		m.Source.Tiered = 0
 	}
 	switch {
 	case m.From == c.cfg.Self:
 		c.issueCopy(nil)
 	case !c.helps(m):
 		c.askNext()
-	case senderTieredMore:
-		c.st.tiered, p.next = max(c.st.tiered, m.Source.Tiered), m
+	case !c.watermarks.Durable().MayDropTiered(m.Source.Tiered):
+		c.watermarks.InheritTiered(m.Source.Tiered)
+		p.next = m
 		c.saveBeforeCopy(c.useStored)
-	case t.Index > 0 && (m.Source.Moved != t.moved || m.Source.Origin.Index > p.after || m.Source.Forgotten > c.st.purged):
-		c.restartCopy(&m.Source)
+	case t.Index > 0 && (!c.watermarks.MayContinue(t.Transfer, m.Source) || m.Origin.Index > p.after):
+		c.restartCopy(m)
 	case t.Index > 0 || c.admit(m):
 		c.issueCopy(m.Stored)
 		c.advanceCopy(m.Stored.Through)
@@ -269,7 +268,7 @@ func (c *Core) advanceCopy(through uint64) {
 }
 
 // restartCopy empties the log, and copies it from where that of a member begins.
-func (c *Core) restartCopy(from *Source) {
+func (c *Core) restartCopy(from *Message) {
 	c.dropCopier()
 	t := &c.st.target
 	if from.Origin.Index > t.Index { // everything up to the target has expired since, so a new snapshot is needed
@@ -279,8 +278,9 @@ func (c *Core) restartCopy(from *Source) {
 		}
 		return
 	}
-	c.st.commit, c.st.applied, t.moved = from.Origin.Index, from.Origin.Index, from.Moved
-	c.visible, c.applied, c.st.purged = 0, 0, max(c.st.purged, from.Forgotten)
+	c.watermarks.RestartTransfer(&t.Transfer, from.Source)
+	c.st.commit, c.st.applied = from.Origin.Index, from.Origin.Index
+	c.visible, c.applied = 0, 0
 	c.issueWithState(&Write{reset: &from.Origin, then: c.startOrFail}, from.Origin.Index)
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/vfs"
@@ -77,7 +78,7 @@ func (h *history) fill(records int) {
 	}
 }
 
-func (h *history) limits() catalog.Limits { return h.led.core.Catalog().Limits() }
+func (h *history) limits() watermark.View { return h.led.core.Catalog().Watermarks() }
 
 // until repeats do until done returns true.
 func (h *history) until(done func() bool, do func()) {
@@ -121,8 +122,7 @@ func (n *testNode) clean() {
 }
 
 func (n *testNode) reportCleaned() {
-	done := n.cleaner.Compacted()
-	n.core.Clean(core.Cleaned{Compacted: done.Index, Since: done.Since, Purged: n.cleaner.Purged()})
+	n.core.Clean(core.Cleaned{Progress: n.cleaner.Progress()})
 }
 
 // rewrite cleans the segments up to an index without removing any records.
@@ -167,7 +167,7 @@ func (h *history) holdCopies() {
 // trim makes all records expire, and lets the others remove them.
 func (h *history) trim() {
 	h.t.Helper()
-	require.NoError(h.t, h.led.do(core.NewStarts(0, catalog.Start{Partition: 1, Offset: h.led.end(1)})).Err)
+	require.NoError(h.t, h.led.do(core.NewControl(catalog.MoveStarts(0, catalog.Start{Partition: 1, Offset: h.led.end(1)}))).Err)
 	h.fill(5)
 	for _, n := range h.others {
 		n.clean()
@@ -261,7 +261,7 @@ func TestDeletedKeyStaysDeleted(t *testing.T) {
 	h := startHistory(t, compacted...)
 	h.removeTombstones()
 	compact := func(index uint64) {
-		h.until(func() bool { return h.away.cleaner.Compacted().Index > index }, func() { h.cleanAll(h.nodes[2:]) })
+		h.until(func() bool { return h.away.cleaner.Progress().Compacted.Index > index }, func() { h.cleanAll(h.nodes[2:]) })
 	}
 	compact(h.put(1, "k", []byte("old")))
 	tombstone := h.put(1, "k", nil)
@@ -303,7 +303,7 @@ func TestCopyAfterChangeOfLag(t *testing.T) {
 	for range 10 {
 		h.cleanAll(h.nodes)
 	}
-	require.GreaterOrEqual(t, h.led.cleaner.Compacted().Index, h.limits().Tombstones)
+	require.GreaterOrEqual(t, h.led.cleaner.Progress().Compacted.Index, h.limits().Tombstones)
 	for _, n := range h.others {
 		n.crash()
 		n.boot()
@@ -378,7 +378,7 @@ func TestDamagedSegmentIsReplaced(t *testing.T) {
 						o.rewrite(h.limits().Clean)
 					}
 				}
-				h.until(func() bool { return n.cleaner.Compacted().Index > index }, n.clean)
+				h.until(func() bool { return n.cleaner.Progress().Compacted.Index > index }, n.clean)
 				before := n.records()
 				n.corrupt(index, false)
 				require.NotEmpty(t, n.damage())
@@ -390,7 +390,7 @@ func TestDamagedSegmentIsReplaced(t *testing.T) {
 				require.Empty(t, n.damage())
 				require.NotZero(t, n.core.Status().Repaired)
 				require.Equal(t, before, n.records())
-				require.Less(t, n.cleaner.Compacted().Index, index, "the others have not compacted their logs")
+				require.Less(t, n.cleaner.Progress().Compacted.Index, index, "the others have not compacted their logs")
 				require.Len(t, n.outcomes, 1)
 				require.NoError(t, n.outcomes[0].Err)
 			})

@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/raft/v3"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -46,6 +47,7 @@ type Core struct {
 	changes      changes
 	checkpoint   checkpoint
 	retention    retention
+	watermarks   watermark.Node
 	copier       *copier     // nil: no entries are being copied
 	copied       target      // of the last finished copy
 	rows         []batch.Row // reused by encode
@@ -77,7 +79,6 @@ type leadership struct {
 type saved struct {
 	commit uint64
 	keep   uint64
-	purged uint64
 	tick   uint64
 	shared bool
 }
@@ -125,15 +126,12 @@ func New(cfg Config) (*Core, error) {
 	}
 	topics := catalog.New(cfg.MaxPartitions, cfg.Defaults)
 	topics.KeepRoomFor(cfg.ReservedTopics)
-	topics.SetSaved(st.moved)
-	topics.SetPurged(st.purged)
-	topics.SetTiered(st.tiered)
+	topics.SetDurable(st.watermarks)
 	topics.SetCluster(st.cluster)
-	cleaned := Cleaned{Compacted: st.compacted, Since: st.since, Purged: st.purged}
 	c := &Core{
-		cfg: cfg, log: cfg.Log, st: st, nonce: cfg.Rand.Uint64(), catalog: topics, saved: saved{purged: st.purged},
+		cfg: cfg, log: cfg.Log, st: st, nonce: cfg.Rand.Uint64(), catalog: topics, watermarks: watermark.NewNode(st.watermarks),
 		tail: tail{log: cfg.Log, catalog: topics}, membership: membership{peers: map[PeerID]*peer{}},
-		retention: retention{clock: clock{now: cfg.Now}, Cleaned: cleaned, durable: cleaned},
+		retention: retention{clock: clock{now: cfg.Now}},
 		founding:  founding{contacts: map[NodeID]*contact{}, promised: map[NodeID]bool{}},
 	}
 	if c.st.self == 0 {
@@ -160,6 +158,7 @@ func New(cfg Config) (*Core, error) {
 			return nil, err
 		}
 	}
+	topics.ExcludeFromLoad(c.log.Metrics().LastIndex)
 	return c, c.err
 }
 
@@ -213,6 +212,7 @@ func (c *Core) Ready() Output {
 	}
 	c.noteCurrentClaim()
 	out := c.out
+	out.Replaced = c.watermarks.TakeReplaced()
 	if c.nodesChanged {
 		out.Nodes, c.nodesChanged = c.known(), false
 	}
@@ -236,10 +236,8 @@ func (c *Core) Written(w *Write, err error) {
 		return
 	}
 	if w.state != nil && err == nil {
-		c.retention.durable = w.cleaned
-		c.catalog.SetSaved(w.moved)
-		c.catalog.SetPurged(w.cleaned.Purged)
-		c.catalog.SetTiered(w.tiered)
+		c.watermarks.FinishSave(w.watermarks)
+		c.catalog.SetDurable(w.watermarks)
 	}
 	c.deliverResponses(w)
 	if w.then != nil {
@@ -347,7 +345,7 @@ func (c *Core) Tick() {
 		return
 	}
 	c.makeVisible(c.applied)
-	if c.outdated() {
+	if c.watermarks.Outdated(c.view()) {
 		c.startEmpty()
 		return
 	}
@@ -379,15 +377,13 @@ const SlowStepTimeouts = 3
 func (c *Core) slowStepTicks() uint64 { return uint64(SlowStepTimeouts * c.cfg.ElectionTicks) }
 
 // saveLazily saves the state if nothing else has saved it for a while. A new commit index can wait until the disk is idle,
-// but retention waits for State.Keep, Cleaned.Compacted, Cleaned.Purged, the limit for tombstones, and state.tiered.
+// but retention waits for State.Keep and the watermarks.
 func (c *Core) saveLazily() {
 	if slices.ContainsFunc(c.tail.writes, func(w *Write) bool { return w.state != nil }) {
 		return // a slow disk needs several ticks for a save, so the saves would pile up in front of the appends
 	}
-	compacted := c.st.compacted != c.retention.Compacted || c.st.since != c.retention.Since || c.st.purged != c.saved.purged
-	limit := c.st.moved < c.catalog.Limits().Moved || c.meetsNewLimit() || c.st.tiered < c.durablyRecorded()
 	commit := c.st.commit > c.saved.commit && c.ticks-c.saved.tick >= lazyTicks && len(c.tail.writes) == 0
-	if c.keep() > c.saved.keep || compacted || limit || commit {
+	if c.keep() > c.saved.keep || c.watermarks.NeedsSave(c.view(), c.log.DurableIndex()) || commit {
 		c.saveState(nil)
 	}
 }

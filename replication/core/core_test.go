@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/raft/v3/raftpb"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/vfs"
@@ -251,7 +252,7 @@ func TestStalledFollowerGetsBoundedEntries(t *testing.T) {
 	require.InDelta(t, 16<<20, sent, 1<<20)
 
 	for range 1500 {
-		led.core.Append(core.NewProducerID())
+		led.core.Append(core.NewControl(catalog.IssueProducerID()))
 	}
 	s.settle()
 	stalled.held = false

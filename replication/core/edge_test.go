@@ -22,21 +22,21 @@ func idempotent(t *testing.T, id int64, seq int32, size int) *core.Append {
 
 // newProducer returns a new producer id.
 func (n *testNode) newProducer() int64 {
-	a := n.do(core.NewProducerID())
+	a := n.do(core.NewControl(catalog.IssueProducerID()))
 	require.NoError(n.t, a.Err)
-	return n.core.Catalog().ProducerID(a.Index)
+	return n.core.Catalog().Producers().ID(a.Index)
 }
 
 // A batch that a producer sends again is a duplicate, even if retention has removed the first copy.
 func TestDuplicateOfRemovedBatch(t *testing.T) {
 	s := startThree(t, func(n *testNode) { n.checkpoint = 50_000 })
 	n := s.nodes[0]
-	p := core.NewProducerID()
+	p := core.NewControl(catalog.IssueProducerID())
 	p.Tag = "producer"
 	n.core.Append(p)
 	s.settle()
 	require.NoError(t, p.Err)
-	a := idempotent(t, n.core.Catalog().ProducerID(p.Index), 0, 100)
+	a := idempotent(t, n.core.Catalog().Producers().ID(p.Index), 0, 100)
 	n.core.Append(a)
 	s.settle()
 	require.NoError(t, a.Err)
@@ -47,7 +47,7 @@ func TestDuplicateOfRemovedBatch(t *testing.T) {
 	s.tick(nil, 5)
 	require.NoError(t, n.log.TruncatePrefix(n.log.LastPlace().Index+1))
 	require.Greater(t, n.log.FirstOffset(), a.Batches[0].First)
-	b := idempotent(t, n.core.Catalog().ProducerID(p.Index), 0, 100)
+	b := idempotent(t, n.core.Catalog().Producers().ID(p.Index), 0, 100)
 	n.core.Append(b)
 	require.NoError(t, n.core.Err())
 }

@@ -141,7 +141,8 @@ func TestRepairDoesNotWaitForClocks(t *testing.T) {
 	require.Empty(t, h.away.damage())
 
 	setClocks(0)
-	require.InDelta(t, h.limits().Now, h.limits().Time, 2000, "the log must get the real time again")
+	earliest, latest := h.led.core.Catalog().Clock().Time()
+	require.InDelta(t, earliest, latest, 2000, "the log must get the real time again")
 }
 
 // While an operator adds --bucket to one node after another, a follower can wait for a leader that uploads nothing.
@@ -163,7 +164,7 @@ func TestRepairUnderLeaderWithoutBucket(t *testing.T) {
 		require.NoError(t, err)
 	}
 	h.put(1, "later", nil)
-	h.led.core.Clean(core.Cleaned{Wanted: index})
+	h.led.core.Clean(core.Cleaned{Needs: core.Needs{Wanted: index}})
 	h.tick(nil, 100)
 	for _, n := range h.others {
 		n.rewrite(h.limits().Clean)

@@ -68,6 +68,6 @@ func BackupState(data []byte) ([]byte, error) {
 	if st.phase < phaseActive || st.target.Index > 0 {
 		return nil, fmt.Errorf("%w: the node is still copying the log; make the backup from another node", ErrState)
 	}
-	backup := state{level: st.level, phase: phaseBackup, cluster: st.cluster, self: st.self, purged: st.purged, tiered: st.tiered}
+	backup := state{level: st.level, phase: phaseBackup, cluster: st.cluster, self: st.self, watermarks: st.watermarks.ForBackup()}
 	return backup.encode(), nil
 }

@@ -20,7 +20,7 @@ func NewLevel(l catalog.Level) *Append { return &Append{kind: appendLevel, level
 
 // encodeLevel returns the data of an entry that raises the level. It returns nil if the append is complete, or must wait.
 func (c *Core) encodeLevel(a *Append) []byte {
-	if a.level == c.catalog.Level() {
+	if a.level == c.catalog.Reader().Level() {
 		c.appends.complete(a, nil)
 		return nil
 	}
@@ -42,7 +42,7 @@ func (c *Core) encodeLevel(a *Append) []byte {
 
 // checkRaise returns an error unless l is higher than the cluster's level, and all members know it.
 func (c *Core) checkRaise(l catalog.Level) error {
-	if now := c.catalog.Level(); l < now {
+	if now := c.catalog.Reader().Level(); l < now {
 		return fmt.Errorf("the cluster has level %d, and the level never falls", now)
 	}
 	for _, p := range members(c.conf()) {

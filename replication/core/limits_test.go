@@ -9,6 +9,7 @@ import (
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage/vfs"
 )
 
@@ -59,7 +60,7 @@ func TestCopyFromEarlierLimits(t *testing.T) {
 		}
 		return m.Kind == core.KindStored && (m.From == n.id || answers > 1)
 	}
-	h.until(func() bool { return h.limits().Moved > n.core.Catalog().Limits().Moved }, func() { h.cleanAll(h.others) })
+	h.until(func() bool { return h.limits().LastRaise.Index > n.core.Catalog().Watermarks().LastRaise.Index }, func() { h.cleanAll(h.others) })
 	clear(h.cut)
 	h.tick(nil, 40)
 	require.Greater(t, answers, 1)
@@ -69,7 +70,7 @@ func TestCopyFromEarlierLimits(t *testing.T) {
 // requireNoReturn damages the tombstone of the node that was away, and lets only the other follower answer it.
 func (h *forgetful) requireNoReturn(drop func(*core.Message) bool) {
 	h.t.Helper()
-	h.away.rewrite(h.away.core.Catalog().Limits().Clean)
+	h.away.rewrite(h.away.core.Catalog().Watermarks().Clean)
 	h.away.corrupt(h.tombstone, false)
 	h.intercept = drop
 	h.scrub(h.away)
@@ -123,7 +124,7 @@ func TestTombstonesWaitForSavedLimit(t *testing.T) {
 	h.tick(nil, 30)
 	n.held, h.intercept = true, nil
 	h.tick(nil, 3)
-	require.NotZero(t, n.core.Catalog().Limits().Tombstones)
+	require.NotZero(t, n.core.Catalog().Watermarks().Tombstones)
 	n.clean()
 	require.Contains(t, n.records(), "gone:0")
 	n.held = false
@@ -149,7 +150,7 @@ func TestCopyAfterLostMark(t *testing.T) {
 		h.put(1, "lost", nil)
 	}
 	h.tick(nil, 20)
-	moved := h.limits().Moved
+	moved := h.limits().LastRaise.Index
 	n.crash()
 	n.bootID = "two"
 	n.boot()
@@ -174,7 +175,7 @@ func TestBehindWhenAnotherTopicIsCompacted(t *testing.T) {
 	h.tick(nil, 20)
 	h.compactSecondTopic()
 	for _, n := range h.nodes {
-		n.core.Clean(core.Cleaned{Compacted: h.kept, Since: h.limits().CompactSince})
+		n.core.Clean(core.Cleaned{Progress: watermark.Progress{Compacted: watermark.Compacted{Index: h.kept, Epoch: h.limits().Epoch}}})
 	}
 	h.tick(nil, 20)
 	require.Subset(t, h.away.records(), []string{"gone:3", "gone:0"})

@@ -115,13 +115,11 @@ func (m *Message) loadStored(log *storage.Log) (loaded *Message, release func(),
 			stored.RawEntries, err = stored.Filter(view.WithoutAborted)
 		}
 	}
-	whole.Source.Decided = max(m.Source.Decided, view.Decided)
 	if err != nil {
 		return &whole, lease.Release, err // without entries: the other node asks another member
 	}
-	if m.topics.Limits().Moved == m.Source.Moved { // otherwise the entries may lack later tombstones
-		whole.Stored, whole.Source.Origin = &stored, log.Origin()
-		whole.Source.Tiered = m.topics.Tiered()
+	if whole.Source.Confirm(m.topics.Watermarks(), m.topics.Durable(), view.Decided) {
+		whole.Stored, whole.Origin = &stored, log.Origin()
 	}
 	return &whole, lease.Release, nil
 }

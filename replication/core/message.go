@@ -7,6 +7,7 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -71,29 +72,17 @@ type Message struct {
 	// An answer without entries may have a higher FirstIndex: the sender has cleaned the first requested entry, and a
 	// checkpoint begins at FirstIndex or later (KindEntries).
 	FirstIndex, LastIndex uint64
-	// Stored has the entries, or is nil if the sender cannot help. Source describes the sender's log (KindStored).
+	// Stored has the entries, or is nil if the sender cannot help. The sender's log begins at Origin (KindStored).
 	Stored *storage.Stored
-	Source Source
+	Origin storage.Place
+	Source watermark.Source
 	// Entries begin at FirstIndex (KindEntries).
 	Entries []*pb.Entry
 
 	// These are not sent. See CatchUp and Load.
 	catchUp bool
-	loaded  []storage.Entry  // the first entries, with the bodies that placeholders lack
-	topics  *catalog.Catalog // of the sender, until Load has set Stored
-}
-
-// Source describes the log from which a node copies entries.
-type Source struct {
-	Origin storage.Place // where it begins
-	// Compacted and Since are as in [Cleaned], before the entries were read.
-	Compacted, Since uint64
-	// Moved is as in catalog.Limits. The sender is not behind that limit.
-	Moved uint64
-	// Up to index Decided, the answer has no batch of an aborted or an open transaction. Forgotten is that of the sender's catalog.
-	Decided, Forgotten uint64
-	// Tiered is what the sender had saved after it read the entries: see TIERING.md.
-	Tiered uint64
+	loaded  []storage.Entry // the first entries, with the bodies that placeholders lack
+	topics  *catalog.Reader // of the sender, until Load has set Stored
 }
 
 // Report is what a follower reports to the leader.

@@ -200,7 +200,7 @@ func (c *Core) changeList(l nodeList) error {
 	if !c.listIsCurrent() {
 		return ErrChanging
 	}
-	a := c.newControl(appendList([]byte{controlNodes}, &l))
+	a := c.newOwnEntry(appendList([]byte{controlNodes}, &l))
 	c.propose(a)
 	c.processReady()
 	switch {

@@ -4,24 +4,17 @@ import (
 	"go.etcd.io/raft/v3"
 
 	"github.com/zue-log/zue/replication/internal/planted"
+	"github.com/zue-log/zue/replication/watermark"
 )
 
 // How the cluster forgets aborted ranges: see invariants 4 to 6 in TRANSACTIONS.md.
 
-// notePurged records the cleaner's value of Cleaned.Purged, unless entries of other members may have arrived without its knowledge.
-func (c *Core) notePurged(index uint64) {
-	copying := c.out.Replaced > 0 || c.repairs.current != nil || c.st.target.Index > 0
-	if !copying && !c.outdated() {
-		c.st.purged = max(c.st.purged, index)
-	}
-}
-
 // tickForget lets a leader append an entry that forgets the ranges whose batches no member has.
 func (c *Core) tickForget() {
-	if c.ticks%uint64(c.cfg.ReportTicks) != 0 || c.catalog.AbortedRanges() == 0 || !c.settled() {
+	if c.ticks%uint64(c.cfg.ReportTicks) != 0 || c.catalog.Reader().Transactions().AbortedRanges() == 0 || !c.settled() {
 		return
 	}
-	purged := c.retention.durable.Purged
+	var others []watermark.Progress
 	replicated := c.solo == nil
 	if planted.Bug("range forgotten early") {
 		replicated = false
@@ -32,21 +25,18 @@ func (c *Core) tickForget() {
 		}
 		for _, p := range members(c.conf()) {
 			if p != c.st.self {
-				purged = min(purged, c.membership.peer(p).report.Purged)
+				others = append(others, c.membership.peer(p).report.Progress)
 			}
 		}
 	}
-	if body := c.catalog.EncodeForget(purged); body != nil {
-		c.propose(c.newControl(body))
+	if body := c.catalog.EncodeForget(watermark.Forgettable(c.watermarks.Report(), others)); body != nil {
+		c.propose(c.newOwnEntry(body))
 	}
 }
 
-// outdated reports whether the log may have batches of a forgotten range.
-func (c *Core) outdated() bool { return c.catalog.Forgotten() > c.st.purged }
-
 // mayBeOutdated reports whether another node may give up its log, as far as this leader knows.
 func (c *Core) mayBeOutdated(p PeerID) bool {
-	return c.catalog.Forgotten() > c.membership.peer(p).report.Purged
+	return c.view().Outdated(c.membership.peer(p).report.Purged)
 }
 
 // startEmpty stops raft, and makes the node join again with an empty log.

@@ -14,6 +14,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/internal/field"
 	"github.com/zue-log/zue/replication/internal/planted"
+	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -27,10 +28,11 @@ const (
 
 // raftLog lets raft read the log. Writes do not go through it: see Write.
 type raftLog struct {
-	log       *storage.Log
-	hardState *pb.HardState // initial state
-	confs     []confAt      // the last one is the membership at applied
-	st        *state        // the current one, for snapshots
+	log        *storage.Log
+	hardState  *pb.HardState   // initial state
+	confs      []confAt        // the last one is the membership at applied
+	st         *state          // the current one, for snapshots
+	watermarks *watermark.Node // for snapshots
 	// applied is the index of the last applied entry.
 	applied uint64
 	// recent has the newest entries that raft has appended, without gaps. recentBytes is their memory. raft commits
@@ -174,8 +176,8 @@ func (r *raftLog) Snapshot() (*pb.Snapshot, error) {
 	if p.Index == 0 || len(r.confAt(p.Index).GetVoters()) == 0 {
 		return nil, raft.ErrSnapshotTemporarilyUnavailable // no entries were removed, or boundConfs has dropped the membership
 	}
-	data := []byte{byte(r.st.level)}
-	for _, v := range []uint64{p.Offset, p.Chain, r.log.FirstOffset(), r.st.met, r.st.tiered} {
+	data, current := []byte{byte(r.st.level)}, r.watermarks.Current()
+	for _, v := range []uint64{p.Offset, p.Chain, r.log.FirstOffset(), current.MetRaise, current.Tiered} {
 		data = binary.LittleEndian.AppendUint64(data, v)
 	}
 	return &pb.Snapshot{
@@ -192,7 +194,8 @@ type snapshot struct {
 	conf          *pb.ConfState // the membership there
 	first         uint64        // offset of the first record that the sender still has
 	level         catalog.Level // this field and the later ones are from the sender's state
-	met, tiered   uint64
+	metRaise      uint64
+	tiered        uint64
 	list          nodeList // empty if it is invalid
 }
 
@@ -201,7 +204,7 @@ func parseSnapshot(from *pb.Snapshot) (s snapshot, err error) {
 	meta, r := from.GetMetadata(), field.NewReader(from.GetData())
 	s.Index, s.Term, s.conf = meta.GetIndex(), meta.GetTerm(), meta.GetConfState()
 	s.level = catalog.Level(r.Byte())
-	s.Offset, s.Chain, s.first, s.met, s.tiered = r.Uint64(), r.Uint64(), r.Uint64(), r.Uint64(), r.Uint64()
+	s.Offset, s.Chain, s.first, s.metRaise, s.tiered = r.Uint64(), r.Uint64(), r.Uint64(), r.Uint64(), r.Uint64()
 	if r.Failed() {
 		return s, fmt.Errorf("snapshot of %d bytes: %w", len(from.GetData()), ErrMessage)
 	}

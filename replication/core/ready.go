@@ -173,7 +173,7 @@ func (c *Core) restore(s *snapshot) {
 	c.learnSnapshot(s)
 }
 
-// learnSnapshot empties the catalog, and takes the phase, the list of nodes, the format level and state.tiered from a snapshot. The
+// learnSnapshot empties the catalog, and takes the phase, the list of nodes, the format level and the watermark Tiered from a snapshot. The
 // caller saves the state.
 func (c *Core) learnSnapshot(s *snapshot) {
 	c.resetCatalog(s.Place)
@@ -181,7 +181,7 @@ func (c *Core) learnSnapshot(s *snapshot) {
 	c.learnList(s.list)
 	c.st.level = max(c.st.level, s.level)
 	if !planted.Bug("tiered not copied") {
-		c.st.tiered = max(c.st.tiered, s.tiered)
+		c.watermarks.InheritTiered(s.tiered)
 	}
 }
 
@@ -234,17 +234,13 @@ func (c *Core) attachState(w *Write, commit uint64) {
 		c.raft.confs = neededConfs(c.log, c.raft.confs)
 		c.st.confs = c.raft.confs
 	}
-	c.noteMet()
 	if w.reset != nil {
-		c.lowerCompacted(w.reset.Index)
-		c.st.met, c.st.purged = 0, max(c.st.purged, w.reset.Index)
+		w.watermarks = c.watermarks.BeginReset(c.view(), c.log.DurableIndex(), w.reset.Index)
+	} else {
+		w.watermarks = c.watermarks.BeginSave(c.view(), c.log.DurableIndex())
 	}
-	c.st.compacted, c.st.since = c.retention.Compacted, c.retention.Since
-	c.st.moved = max(c.st.moved, c.catalog.Limits().Moved)
-	c.st.level = max(c.st.level, c.catalog.Level()) // the state file may have been lost
-	c.st.tiered = max(c.st.tiered, c.durablyRecorded())
-	w.cleaned, w.moved, w.tiered = c.retention.Cleaned, c.st.moved, c.st.tiered
-	w.cleaned.Purged, c.saved.purged = c.st.purged, c.st.purged
+	c.st.watermarks = w.watermarks
+	c.st.level = max(c.st.level, c.catalog.Reader().Level()) // the state file may have been lost
 	st := c.st
 	st.commit, st.applied = commit, min(st.applied, commit)
 	st.confs = boundConfs(st)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/internal/planted"
+	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -48,7 +49,7 @@ func ReadFormer(data []byte) (Former, error) {
 	if err != nil {
 		return Former{}, err
 	}
-	f := Former{Cluster: st.cluster, Peer: st.self, Nodes: st.list.nodes, Backup: st.phase == phaseBackup, Committed: st.commit, Tiered: st.tiered, Level: st.level, state: st}
+	f := Former{Cluster: st.cluster, Peer: st.self, Nodes: st.list.nodes, Backup: st.phase == phaseBackup, Committed: st.commit, Tiered: st.watermarks.Tiered, Level: st.level, state: st}
 	f.Incomplete = st.target.Index > 0 || st.phase == phasePromised
 	f.Alone = st.phase == phaseActive && st.alone()
 	f.Voters = peerIDs(slices.Concat(st.latest().GetVoters(), st.latest().GetVotersOutgoing()))
@@ -58,8 +59,8 @@ func ReadFormer(data []byte) (Former, error) {
 }
 
 // Outdated reports whether the log may have aborted batches whose ranges its catalog has forgotten.
-func (f *Former) Outdated(c *catalog.Catalog) bool {
-	return f.Peer != 0 && c.Forgotten() > f.state.purged
+func (f *Former) Outdated(c *catalog.Reader) bool {
+	return f.Peer != 0 && c.Watermarks().Outdated(f.state.watermarks.Purged)
 }
 
 // Refound makes a log that of a new cluster. Its only member is a new incarnation of the former node, or of node 1. The log
@@ -70,9 +71,9 @@ func (f *Former) Outdated(c *catalog.Catalog) bool {
 // After an error, the log must not be used.
 func Refound(log *storage.Log, f *Former, topics *catalog.Catalog, rng *rand.Rand, now time.Time) (Identity, error) {
 	last := log.LastPlace()
-	if log.FirstPlace() != last || topics.Next() != last.Index+1 || !topics.Complete() {
+	if log.FirstPlace() != last || topics.Next() != last.Index+1 || !topics.Reader().Complete() {
 		return Identity{}, fmt.Errorf("found a new cluster after entry %d: the log has uncleaned entries from %d on, and its catalog ends before entry %d (complete: %t)",
-			last.Index, log.FirstPlace().Index+1, topics.Next(), topics.Complete())
+			last.Index, log.FirstPlace().Index+1, topics.Next(), topics.Reader().Complete())
 	}
 	topics.SetCluster(f.Cluster)
 	if f.Peer != 0 && !f.Alone && !f.Backup {
@@ -98,10 +99,9 @@ func Refound(log *storage.Log, f *Former, topics *catalog.Catalog, rng *rand.Ran
 		topics.Commit(end)
 	}
 	self := newPeerID(cmp.Or(f.Next, f.Peer.Node(), 1), rng.Uint64())
-	// The node compacts the whole log again. Earlier compactions ignored trimmed records, and the new log may end before that trim.
 	st := state{
 		phase: phaseActive, cluster: rng.Uint64() | 1, self: self, term: term, commit: end, applied: end, list: nodeList{nodes: []Node{{ID: self.Node()}}},
-		level: topics.Level(), purged: topics.Forgotten(), tiered: topics.Recorded(),
+		level: topics.Reader().Level(), watermarks: watermark.BootstrapState(topics.Reader().Watermarks()),
 		confs: []confAt{{last.Index, pb.EnsureConfState(&pb.ConfState{Voters: []uint64{uint64(self)}})}},
 	}
 	if err := log.SetState(storage.State{Data: st.encode(), Topics: true, Keep: last.Index + 1}); err != nil {

@@ -83,9 +83,9 @@ func TestRefusedChanges(t *testing.T) {
 func TestInvalidAppends(t *testing.T) {
 	led := startThree(t).nodes[0]
 	last := led.core.Status().Last
-	mixed, records := core.NewProducerID(), values("a")
+	mixed, records := core.NewControl(catalog.IssueProducerID()), values("a")
 	mixed.Data, mixed.Batches = records.Data, records.Batches
-	for _, a := range []*core.Append{{}, core.NewChanges(), core.NewStarts(0), mixed} {
+	for _, a := range []*core.Append{{}, core.NewChanges(), core.NewControl(catalog.MoveStarts(0)), mixed} {
 		require.ErrorIs(t, led.do(a).Err, core.ErrInvalidAppend)
 	}
 	require.Equal(t, last, led.core.Status().Last)

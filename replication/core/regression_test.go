@@ -73,7 +73,7 @@ func TestStateTransferIgnoresUncommittedTail(t *testing.T) {
 	h.away.crash()
 	h.away.boot()
 	h.tick(nil, 5)
-	require.Equal(t, target+1, h.away.core.Catalog().Next())
+	require.Equal(t, target+1, h.away.core.NextInCatalog())
 
 	h.intercept = nil
 	h.tick(nil, 50)

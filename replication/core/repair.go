@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 
+	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -95,11 +95,8 @@ type repairJob struct {
 	err     error // of the last step that has failed
 
 	// The rest is for replacing segments.
-	last      uint64 // index at which the damaged segment ends
-	compacted uint64 // the entries that other members have sent are compacted up to this index
-	// behind is not 0 if all earlier segments are replaced, too, because they may have records whose tombstones are gone
-	// elsewhere. It is the value of catalog.Limits.Moved when the node began to replace them.
-	behind uint64
+	last       uint64 // index at which the damaged segment ends
+	watermarks watermark.Repair
 }
 
 // postponed is damage that could not be repaired. The node ignores it for some time: until is the tick at which this
@@ -153,7 +150,7 @@ func (c *Core) startRepair() {
 	if c.repairs.current != nil || len(c.repairs.waiting) == 0 {
 		return
 	}
-	c.repairs.current = &repairJob{damage: c.repairs.waiting[0], compacted: math.MaxUint64}
+	c.repairs.current = &repairJob{damage: c.repairs.waiting[0], watermarks: watermark.NewRepair()}
 	c.repairs.waiting = slices.Delete(c.repairs.waiting, 0, 1)
 	c.issueRepair(&Repair{damage: c.repairs.current.damage})
 }

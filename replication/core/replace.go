@@ -4,11 +4,13 @@ import (
 	"math"
 	"slices"
 
+	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 )
 
 // How a damaged segment is replaced if this node or another member has cleaned it. The node writes the segment again, with
-// entries from its own log and the logs of the other members: see copy.go. README.md says why no deleted key comes back.
+// entries from its own log and the logs of the other members: see copy.go. docs/internals/watermarks.md says why
+// no deleted key comes back.
 
 // replaceDamaged replaces the segment with a damaged entry.
 func (c *Core) replaceDamaged(index uint64) {
@@ -52,7 +54,7 @@ func (c *Core) replaceCleaned(member NodeID, index, keep uint64) {
 // segment, from which no entries can be uploaded, so a repair obeys the same limit as the cleaner. That includes followers, because
 // each of them may be the next leader.
 func (c *Core) heldForUpload(index uint64) bool {
-	return c.cfg.Hold != nil && index > c.catalog.Limits().Clean
+	return c.cfg.Hold != nil && index > c.view().Clean
 }
 
 // damageBlocksUpload reports whether the damaged range that is being repaired keeps a static leader from uploading. No other node
@@ -61,7 +63,7 @@ func (c *Core) damageBlocksUpload() bool {
 	if !c.static() || !c.leads() {
 		return false
 	}
-	uploaded := max(c.cfg.Hold(), c.catalog.Limits().Clean)
+	uploaded := max(c.cfg.Hold(), c.view().Clean)
 	lastDamaged := c.repairs.current.ranges[0].Last
 	if lastDamaged == uploaded {
 		_, err := c.log.PlaceAfter(uploaded) // the next upload needs this entry's header, but not its body
@@ -117,7 +119,7 @@ func (c *Core) replaceSegment(index uint64) {
 		c.postponeRepair()
 		return
 	}
-	if job.behind == 0 {
+	if job.watermarks.MayKeepOwnEntries() {
 		members = slices.Insert(members, 0, c.cfg.Self)
 	}
 	c.copier = &copier{
@@ -150,37 +152,22 @@ func (c *Core) saveBeforeCopy(then func()) {
 	})
 }
 
-// fitsLimits reports whether a member's log may be mixed with this node's log: both have the same limit for tombstones, which
-// this node has saved.
-func (c *Core) fitsLimits(from *Source) bool {
-	limits := c.catalog.Limits()
-	sameTopics := from.Since == limits.CompactSince && from.Since >= c.retention.Since
-	return c.limitsCoverLog() && sameTopics && from.Moved == limits.Moved && from.Moved <= c.catalog.Saved()
-}
-
 // admit reports whether the entries of an answer may be written into the new segment now. If not, it prepares that.
 func (c *Core) admit(m *Message) bool {
-	job, p, from := c.repairs.current, c.copier, &m.Source
-	if job.behind > 0 && job.behind != from.Moved { // the limit for tombstones has risen in the meantime
+	p := c.copier
+	admission := c.watermarks.Admit(c.view(), &c.repairs.current.watermarks, m.Source, p.after, m.Stored.Through)
+	switch admission {
+	case watermark.GiveUp:
 		c.dropCopier()
 		c.postponeRepair()
-		return false
-	}
-	// The answer may lack a tombstone for an earlier record that this node has.
-	needsTombstone := max(c.retention.compacted(from.Since), p.after) < min(c.catalog.Limits().Highest, m.Stored.Through)
-	if job.behind == 0 && c.Behind() && needsTombstone {
+	case watermark.ReplaceFromStart:
 		c.dropCopier()
-		job.behind, job.compacted = from.Moved, math.MaxUint64
 		c.replaceSegment(0)
-		return false
-	}
-	if lower := max(from.Compacted, p.after); lower < job.compacted {
-		job.compacted, p.next = lower, m
-		c.lowerCompacted(lower)
+	case watermark.SaveFirst:
+		p.next = m
 		c.saveBeforeCopy(c.useStored)
-		return false
 	}
-	return true
+	return admission == watermark.Write
 }
 
 // stepReplaced is called after each step that has written to the new segment.
@@ -188,9 +175,7 @@ func (c *Core) stepReplaced(job *repairJob, err error) {
 	if err != nil {
 		job.err = err
 	}
-	if job.compacted < math.MaxUint64 { // the cleaner may have compacted the old segment since admit
-		c.lowerCompacted(job.compacted)
-	}
+	c.watermarks.NoteWritten(&job.watermarks)
 }
 
 // keep writes the entries after an index that the node's own log has, up to the next damaged one. It returns them, or nil

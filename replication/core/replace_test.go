@@ -143,7 +143,7 @@ func TestDamageAfterCrash(t *testing.T) {
 	}
 	h.restartAll()
 	for _, n := range h.nodes {
-		require.GreaterOrEqual(t, n.core.Compacted().Compacted, h.limits().Tombstones)
+		require.GreaterOrEqual(t, n.core.Watermarks().Current().Compacted.Index, h.limits().Tombstones)
 	}
 	h.heal()
 	h.requireKeys()
@@ -161,7 +161,7 @@ func TestDamagedTombstone(t *testing.T) {
 	h.until(func() bool { return !slices.Contains(h.others[1].records(), "gone:0") }, func() {
 		h.fill(20)
 		h.others[1].clean()
-		h.led.core.Clean(core.Cleaned{Compacted: h.others[1].cleaner.Compacted().Index}) // it keeps the entries for raft
+		h.led.core.Clean(core.Cleaned{Progress: h.others[1].cleaner.Progress()}) // it keeps the entries for raft
 	})
 	clear(h.cut)
 	h.tick(nil, 20)
@@ -219,7 +219,7 @@ func TestCopyGoesOn(t *testing.T) {
 			h.change(catalog.Change{Op: catalog.Delete, Name: "brief"})
 		},
 		"a topic is trimmed": func(h *keyed) {
-			require.NoError(h.t, h.led.do(core.NewStarts(0, catalog.Start{Partition: 2, Offset: h.led.end(2)})).Err)
+			require.NoError(h.t, h.led.do(core.NewControl(catalog.MoveStarts(0, catalog.Start{Partition: 2, Offset: h.led.end(2)}))).Err)
 		},
 		"the leader's disk is full": func(h *keyed) { h.led.core.SetRoom(core.RoomForNone) },
 	} {
@@ -331,7 +331,7 @@ func startForgetful(t *testing.T) *forgetful {
 	h.until(func() bool { return !slices.Contains(h.others[1].records(), "gone:0") }, func() {
 		h.tick(nil, 20)
 		h.others[1].clean()
-		h.led.core.Clean(core.Cleaned{Compacted: h.others[1].cleaner.Compacted().Index}) // it keeps the entries for raft
+		h.led.core.Clean(core.Cleaned{Progress: h.others[1].cleaner.Progress()}) // it keeps the entries for raft
 	})
 	clear(h.cut)
 	return h
@@ -348,7 +348,7 @@ func (h *forgetful) restartEarlier(n *testNode) {
 	n.crash()
 	n.boot()
 	require.True(h.t, n.core.Catalog().Complete())
-	require.Zero(h.t, n.core.Catalog().Limits().Tombstones)
+	require.Zero(h.t, n.core.Catalog().Watermarks().Tombstones)
 }
 
 // After a restart, a node has an earlier limit for tombstones than the one with which it has cleaned its log. It must not
@@ -376,7 +376,7 @@ func TestNoRepairWithEarlierLimits(t *testing.T) {
 // Nor must it send entries with that limit: the recipient would not know that they lack a tombstone.
 func TestNoAnswerWithEarlierLimits(t *testing.T) {
 	h := startForgetful(t)
-	h.away.rewrite(h.away.core.Catalog().Limits().Clean)
+	h.away.rewrite(h.away.core.Catalog().Watermarks().Clean)
 	h.away.corrupt(h.tombstone, false)
 	h.intercept = func(m *core.Message) bool {
 		return m.Kind == core.KindRaft && m.To == h.away.id || m.Kind == core.KindStored && m.From == h.led.id || m.Kind == core.KindEntries
@@ -396,7 +396,7 @@ func TestNoAnswerWithEarlierLimits(t *testing.T) {
 // earlier limit.
 func TestNoRepairWithLaterLimits(t *testing.T) {
 	h := startForgetful(t)
-	h.away.rewrite(h.away.core.Catalog().Limits().Clean)
+	h.away.rewrite(h.away.core.Catalog().Watermarks().Clean)
 	h.away.corrupt(h.tombstone, false)
 	h.intercept = func(m *core.Message) bool {
 		return m.Kind == core.KindRaft && m.To == h.away.id || m.Kind == core.KindStored && m.From == h.led.id
@@ -422,7 +422,7 @@ func TestNoAnswerRightAfterCopy(t *testing.T) {
 	h.away.boot()
 	h.tick(nil, 60)
 	require.True(t, h.away.core.Catalog().Complete())
-	require.Zero(t, h.away.core.Catalog().Limits().Tombstones)
+	require.Zero(t, h.away.core.Catalog().Watermarks().Tombstones)
 	require.NotContains(t, h.away.records(), "gone:0")
 	answered := false
 	h.intercept = func(m *core.Message) bool {
@@ -447,7 +447,7 @@ func TestDamageInActiveSegmentThatOthersHaveCleaned(t *testing.T) {
 	for _, n := range h.others {
 		last, err := n.log.Roll()
 		require.NoError(t, err)
-		n.core.Clean(core.Cleaned{Wanted: last})
+		n.core.Clean(core.Cleaned{Needs: core.Needs{Wanted: last}})
 	}
 	h.tick(nil, 20)
 	require.Greater(t, h.limits().Clean, index)
@@ -477,7 +477,7 @@ func startUneven(t *testing.T, sealed bool) (h *history, cleaned uint64) {
 	for _, n := range h.others {
 		_, err := n.log.Roll()
 		require.NoError(t, err)
-		n.core.Clean(core.Cleaned{Wanted: cleaned})
+		n.core.Clean(core.Cleaned{Needs: core.Needs{Wanted: cleaned}})
 	}
 	h.tick(nil, 20)
 	h.fill(2)

@@ -24,7 +24,7 @@ func TestFullDisks(t *testing.T) {
 	for n := range core.Room(27) {
 		rooms := []core.Room{n % 3, n / 3 % 3, n / 9}
 		for i, n := range s.nodes {
-			n.core.Clean(core.Cleaned{Room: rooms[i]})
+			n.core.Clean(core.Cleaned{Needs: core.Needs{Room: rooms[i]}})
 		}
 		s.tick(nil, 5) // until the followers have reported it
 		median := slices.Sorted(slices.Values(rooms))[1]
@@ -32,7 +32,7 @@ func TestFullDisks(t *testing.T) {
 			return core.NewChanges(catalog.Change{Op: op, Name: name, Partitions: 1})
 		}
 		for a, needs := range map[*core.Append]core.Room{
-			to(1): core.RoomForAll, to(2): core.RoomForReserved, to(2, 1): core.RoomForAll, core.NewProducerID(): core.RoomForAll,
+			to(1): core.RoomForAll, to(2): core.RoomForReserved, to(2, 1): core.RoomForAll, core.NewControl(catalog.IssueProducerID()): core.RoomForAll,
 			change(catalog.Create, fmt.Sprint("new", n)): core.RoomForAll, change(catalog.Grow, "a"): core.RoomForAll,
 			change(catalog.Grow, reservedTopic): core.RoomForReserved, change(catalog.Create, "a"): core.RoomForNone,
 			change(catalog.Alter, "a"): core.RoomForNone,
@@ -44,7 +44,7 @@ func TestFullDisks(t *testing.T) {
 			require.Equal(t, want, led.do(a).Err, "rooms %v, append %+v", rooms, a)
 		}
 		require.Equal(t, max(median, rooms[0]) == core.RoomForNone, led.core.Status().Full, "rooms %v", rooms)
-		require.NoError(t, led.do(core.NewStarts(0, catalog.Start{Partition: 1, Offset: led.end(1)})).Err)
+		require.NoError(t, led.do(core.NewControl(catalog.MoveStarts(0, catalog.Start{Partition: 1, Offset: led.end(1)}))).Err)
 	}
 }
 

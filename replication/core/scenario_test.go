@@ -17,6 +17,7 @@ import (
 	"github.com/cockroachdb/datadriven"
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/internal/cleaner"
 	"github.com/zue-log/zue/storage"
@@ -156,7 +157,7 @@ func (s *cluster) run(d *datadriven.TestData) {
 		each(func(n *testNode) { n.append(d, words) })
 	case "producer":
 		each(func(n *testNode) {
-			a := core.NewProducerID()
+			a := core.NewControl(catalog.IssueProducerID())
 			a.Tag = "producer"
 			n.core.Append(a)
 		})
@@ -352,10 +353,9 @@ func (n *testNode) boot() {
 		Log: log, Rand: rand.New(rand.NewPCG(uint64(n.id), n.boots)),
 	})
 	require.NoError(n.t, err)
-	done := n.core.Compacted()
 	n.cleaner = cleaner.New(cleaner.Options{
 		Log: log, Catalog: n.core.Catalog(), SegmentBytes: storage.MinSegmentBytes,
-		Compacted: cleaner.Compacted{Index: done.Compacted, Since: done.Since},
+		Compacted: n.core.Watermarks().Current().Compacted,
 	})
 }
 
@@ -385,7 +385,7 @@ func (n *testNode) append(d *datadriven.TestData, words []string) {
 		var id, sequence int
 		d.ScanArgs(n.t, "id", &id)
 		d.ScanArgs(n.t, "sequence", &sequence)
-		require.NoError(n.t, batch.SetProducer(body, n.core.Catalog().ProducerID(uint64(id)), 0, int32(sequence)))
+		require.NoError(n.t, batch.SetProducer(body, n.core.Catalog().Producers().ID(uint64(id)), 0, int32(sequence)))
 	}
 	a := tagged(body, strings.Join(words, " "))
 	if d.HasArg("at") {

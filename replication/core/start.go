@@ -50,16 +50,15 @@ func (c *Core) start() error {
 	}
 	first, last := c.log.FirstPlace(), c.log.LastPlace()
 	if c.st.alone() {
-		if last.Index < c.st.tiered {
+		durable, ok := c.watermarks.ResumeAlone(c.view(), last.Index)
+		if !ok {
 			return fmt.Errorf("%w: the log ends after entry %d, and has lost later entries that name tiered records: restore it from the bucket", ErrState, last.Index)
 		}
 		if err := c.adoptLogTerm(last.Term); err != nil {
 			return err
 		}
 		c.st.list.index = min(c.st.list.index, last.Index) // later entries were lost
-		c.st.moved, c.st.met = min(c.st.moved, last.Index), min(c.st.met, last.Index)
-		c.st.purged = max(min(c.st.purged, last.Index), c.catalog.Forgotten()) // the state file may have been lost
-		c.catalog.SetPurged(c.st.purged)
+		c.catalog.SetDurable(durable)
 		if c.single() {
 			c.leadSolo(last)
 			return nil
@@ -72,7 +71,7 @@ func (c *Core) start() error {
 	commit := min(max(c.st.commit, first.Index), last.Index)
 	applied := min(max(c.st.applied, first.Index), commit)
 	c.raft = &raftLog{
-		log: c.log, applied: applied, maxRecent: c.cfg.RecentBytes, st: &c.st,
+		log: c.log, applied: applied, maxRecent: c.cfg.RecentBytes, st: &c.st, watermarks: &c.watermarks,
 		confs:     slices.DeleteFunc(slices.Clone(c.st.confs), func(conf confAt) bool { return conf.index > applied }),
 		hardState: &pb.HardState{Term: new(c.st.term), Vote: new(c.st.vote), Commit: new(commit)},
 	}
@@ -120,7 +119,8 @@ func (c *Core) startIncomplete(last uint64) error {
 
 // resetLog empties an incomplete log, and starts raft. The leader sends all entries again.
 func (c *Core) resetLog() {
-	c.incomplete, c.copied, c.st.purged = false, target{}, 0
+	c.incomplete, c.copied = false, target{}
+	c.watermarks.Rejoin()
 	c.st.commit, c.st.applied, c.st.confs, c.visible, c.applied = 0, 0, nil, 0, 0
 	c.resetCatalog(storage.Place{})
 	c.issueWithState(&Write{reset: &storage.Place{}, then: c.startOrFail}, 0)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/internal/field"
+	"github.com/zue-log/zue/replication/watermark"
 )
 
 // ErrState is wrapped by errors for a log that this node cannot use, because its state belongs to another node, or was
@@ -44,16 +45,8 @@ type state struct {
 	commit, applied uint64
 	// target is set while the node copies entries: see copy.go.
 	target target
-	// compacted and since are those of Cleaned. They may be too small.
-	compacted, since uint64
-	// moved is the highest catalog.Limits.Moved with which the log may have been cleaned, here or by the source of a copy.
-	moved uint64
-	// met is the last catalog.Limits.Moved at which the node was not behind: see Core.Behind.
-	met uint64
-	// purged is an index up to which the log has no aborted batch, and never gets one. It falls only with a new incarnation.
-	purged uint64
-	// tiered is the index of the last entry with objects whose batches the log may lack: see TIERING.md.
-	tiered uint64
+	// watermarks are those of the last save. Core.watermarks has the present ones.
+	watermarks watermark.State
 	// confs has the memberships that are still needed: see neededConfs. The last one is the membership at applied.
 	confs []confAt
 	// list is the newest committed list of nodes that this node knows. It may be from an entry after applied.
@@ -117,11 +110,12 @@ func (s *state) encode() []byte {
 	}
 	b = binary.AppendUvarint(b, s.target.Index)
 	if t := &s.target; t.Index > 0 {
-		b = field.AppendUvarints(b, t.Term, t.Offset, t.moved, t.met)
+		b = field.AppendUvarints(b, t.Term, t.Offset, t.SourceRaise, t.LeaderMetRaise)
 		b = binary.LittleEndian.AppendUint64(b, t.Chain)
 	}
 	b = appendIndexedList(b, &s.list)
-	b = field.AppendUvarints(b, s.compacted, s.since, s.moved, s.met, s.purged, s.tiered)
+	w := &s.watermarks
+	b = field.AppendUvarints(b, w.Compacted.Index, w.Compacted.Epoch, w.UsedRaise, w.MetRaise, w.Purged, w.Tiered)
 	b = appendLong(b, []byte(s.boot))
 	return appendBool(b, s.clean)
 }
@@ -161,11 +155,12 @@ func decodeAnyState(b []byte) (s state, err error) {
 	}
 	if s.target.Index = d.Uvarint(); s.target.Index > 0 {
 		t := &s.target
-		t.Term, t.Offset, t.moved, t.met, t.Chain = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uint64()
+		t.Term, t.Offset, t.SourceRaise, t.LeaderMetRaise, t.Chain = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uint64()
 	}
 	s.list = readIndexedList(&d)
-	s.compacted, s.since, s.moved, s.met, s.purged = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint()
-	s.tiered = d.Uvarint()
+	w := &s.watermarks
+	w.Compacted = watermark.Compacted{Index: d.Uvarint(), Epoch: d.Uvarint()}
+	w.UsedRaise, w.MetRaise, w.Purged, w.Tiered = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint()
 	s.boot = string(d.Bytes(d.UvarintUpTo(maxBoot)))
 	s.clean = d.Bool()
 	if s.phase == phaseBlank || s.phase > lastPhase || s.self == 0 || s.cluster == 0 {

@@ -17,7 +17,7 @@ func TestObjectOfFormerLeaderIsRefused(t *testing.T) {
 	record := func(term uint64) error {
 		id := repository.TieredID{Partition: 1, Term: term}
 		tiered := repository.Tiered{TieredID: id, Reach: repository.Reach{End: 1}, Size: 1000, Blocks: 1}
-		return h.led.do(core.NewObject(catalog.Object{Tiered: tiered, Index: index})).Err
+		return h.led.do(core.NewControl(catalog.RecordObject(catalog.Object{Tiered: tiered, Index: index}))).Err
 	}
 	term := h.led.core.Status().Term
 	require.ErrorIs(t, record(term-1), catalog.ErrOrphan, "the object was recorded")

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"time"
 
 	"go.etcd.io/raft/v3"
 
@@ -44,8 +45,11 @@ type checkpoint struct {
 	keep, next, end uint64
 }
 
-// Catalog returns the node's catalog. Its methods for readers may be called concurrently with the core.
-func (c *Core) Catalog() *catalog.Catalog { return c.catalog }
+// Catalog returns the reader of the node's catalog, which may be used concurrently with the core.
+func (c *Core) Catalog() *catalog.Reader { return c.catalog.Reader() }
+
+// AdvanceLoad keeps the rates of catalog.Reader.Busiest current. Call it at least every few seconds.
+func (c *Core) AdvanceLoad(now time.Time) { c.catalog.AdvanceLoad(now) }
 
 // startCatalog loads the catalog from the log when the core is created. It starts at State.Keep, with a checkpoint or the
 // beginning of the log.
@@ -150,7 +154,7 @@ func (c *Core) settled() bool {
 	}
 	if !c.leadership.settled {
 		p, err := c.tail.placeAfter(c.visible)
-		c.leadership.settled = c.catalog.Complete() && (c.solo != nil || err == nil && p.Term == c.term)
+		c.leadership.settled = c.catalog.Reader().Complete() && (c.solo != nil || err == nil && p.Term == c.term)
 	}
 	return c.leadership.settled
 }
@@ -224,7 +228,7 @@ func (c *Core) tickCheckpoint() {
 			return
 		}
 	}
-	c.propose(c.newControl(body))
+	c.propose(c.newOwnEntry(body))
 }
 
 // repairNeedsCheckpoint reports whether the newest checkpoint keeps a member from replacing a damaged segment.
@@ -236,7 +240,7 @@ func (c *Core) repairNeedsCheckpoint() bool {
 // abortCheckpoint is called when an append fails. If it was a part of a checkpoint, or another control entry of the core,
 // the next tick starts another checkpoint.
 func (c *Core) abortCheckpoint(a *Append) {
-	if a.kind == appendControl {
+	if a.kind == appendOwn {
 		c.checkpoint.running = false
 	}
 }

@@ -293,7 +293,7 @@ func TestControlEntriesFitIntoFrames(t *testing.T) {
 	for i := range starts {
 		starts[i] = catalog.Start{Partition: math.MaxUint32 - 1 - uint32(i), Offset: math.MaxUint64}
 	}
-	require.ErrorIs(t, led.do(core.NewStarts(0, starts...)).Err, storage.ErrTooLarge)
+	require.ErrorIs(t, led.do(core.NewControl(catalog.MoveStarts(0, starts...))).Err, storage.ErrTooLarge)
 	require.LessOrEqual(t, len(catalog.EncodeStarts(starts[1:])), storage.MaxEntryBytes)
 	require.NoError(t, led.do(to(0)).Err)
 }

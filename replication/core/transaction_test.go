@@ -24,7 +24,7 @@ type transactor struct {
 func startTransactor(t *testing.T, settings ...catalog.SettingValue) *transactor {
 	h := startHistory(t, settings...)
 	h.create()
-	return &transactor{history: h, id: h.led.core.Catalog().ProducerID(h.led.do(core.NewProducerID()).Index)}
+	return &transactor{history: h, id: h.led.core.Catalog().Producers().ID(h.led.do(core.NewControl(catalog.IssueProducerID())).Index)}
 }
 
 func (p *transactor) marker(kind catalog.MarkerKind) []byte {
@@ -114,7 +114,7 @@ func TestCompactionKeepsCommittedValues(t *testing.T) {
 		}
 		require.Equal(t, []string{"old"}, p.led.committed())
 		p.end(catalog.Abort)
-		p.until(func() bool { return p.led.core.Catalog().AbortedRanges() == 0 }, func() { p.cleanAll(p.nodes) })
+		p.until(func() bool { return p.led.core.Catalog().Transactions().AbortedRanges() == 0 }, func() { p.cleanAll(p.nodes) })
 		for _, n := range p.nodes {
 			require.Equal(t, []string{"old"}, n.committed())
 		}
@@ -134,9 +134,9 @@ func TestRangesWaitForAllMembers(t *testing.T) {
 		p.cleanAll(p.others)
 	}
 	require.NotContains(t, p.led.records(), "k:7")
-	require.Equal(t, 1, p.led.core.Catalog().AbortedRanges())
+	require.Equal(t, 1, p.led.core.Catalog().Transactions().AbortedRanges())
 	require.Empty(t, p.away.committed())
-	p.until(func() bool { return p.away.core.Catalog().AbortedRanges() == 0 }, func() { p.cleanAll(p.nodes) })
+	p.until(func() bool { return p.away.core.Catalog().Transactions().AbortedRanges() == 0 }, func() { p.cleanAll(p.nodes) })
 	require.NotContains(t, p.away.records(), "k:7")
 }
 
@@ -164,7 +164,7 @@ func TestOutdatedLearnerGetsNoVote(t *testing.T) {
 	p.put(1, "kept", []byte("v"))
 	p.begin([]byte("aborted"))
 	p.end(catalog.Abort)
-	p.until(func() bool { return p.led.core.Catalog().Forgotten() > 0 }, func() { p.cleanAll(p.nodes) })
+	p.until(func() bool { return p.led.core.Catalog().Watermarks().Forgotten > 0 }, func() { p.cleanAll(p.nodes) })
 	p.intercept = func(m *core.Message) bool {
 		if m.Kind == core.KindReport && m.From == p.away.id {
 			m.Report.Purged = 0

@@ -5,6 +5,7 @@ import (
 
 	pb "go.etcd.io/raft/v3/raftpb"
 
+	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -16,16 +17,14 @@ import (
 //
 // A Write must not be used concurrently. It may be used by another goroutine than the core.
 type Write struct {
-	reset     *storage.Place // the log restarts at this place, with state; nil: it does not
-	truncate  bool           // entries replace all entries from their first index on
-	ordered   bool           // begins only when all earlier writes are finished
-	entries   []storage.Entry
-	state     *storage.State // nil: unchanged
-	savesVote bool           // the state has a new term or vote
-	clean     bool           // the state records a clean stop
-	cleaned   Cleaned        // the cleaner's report that the state records
-	moved     uint64         // as in the state
-	tiered    uint64         // as in the state
+	reset      *storage.Place // the log restarts at this place, with state; nil: it does not
+	truncate   bool           // entries replace all entries from their first index on
+	ordered    bool           // begins only when all earlier writes are finished
+	entries    []storage.Entry
+	state      *storage.State  // nil: unchanged
+	savesVote  bool            // the state has a new term or vote
+	clean      bool            // the state records a clean stop
+	watermarks watermark.State // in the state
 
 	solo      bool          // the node leads without raft: see MayFail
 	responses []*pb.Message // raft's responses, which the core delivers when the write is durable

@@ -24,7 +24,7 @@ type LogBatch struct {
 //
 // The next call continues at offset next. That is greater than offset, unless the read is at its end or at a batch that is not decided in
 // the view. The batches are valid until the lease is released, which the caller must do even without batches, but not after an error.
-// Offsets before [catalog.Catalog.TieredEnd] are out of range, because the log may be missing records there.
+// Offsets before [catalog.ObjectReader.End] are out of range, because the log may be missing records there.
 func (r Reader) LogBatches(view catalog.LogView, offset, end uint64, maxBytes int) (batches []LogBatch, next uint64, lease storage.Lease, err error) {
 	raw, lease, err := r.Log.ReadRaw(offset, end, min(maxBytes, maxLogBytes))
 	if err == nil {
@@ -34,7 +34,7 @@ func (r Reader) LogBatches(view catalog.LogView, offset, end uint64, maxBytes in
 		})
 	}
 	// This check comes last, because records can be tiered during the read.
-	if first, refusal := r.Catalog.TieredEnd(); refusal != nil {
+	if first, refusal := r.Catalog.Objects().End(); refusal != nil {
 		err = refusal
 	} else if offset < first {
 		err = &storage.OffsetError{Offset: offset, First: first, End: r.Log.EndOffset()}

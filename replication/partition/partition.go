@@ -24,10 +24,10 @@ const scanBytes = 256 << 10
 const unreservedBytes = 16 << 10
 
 // Reader reads the partitions of a log. Its methods may be called concurrently. Their errors wrap those of
-// [catalog.Catalog.Usage] and [storage.Log.ReadPartition], [ErrBucket], or that of a Reserve function. A method may wait for the bucket.
+// [catalog.Reader.Usage] and [storage.Log.ReadPartition], [ErrBucket], or that of a Reserve function. A method may wait for the bucket.
 type Reader struct {
 	Log     *storage.Log
-	Catalog *catalog.Catalog
+	Catalog *catalog.Reader
 	Cache   *Cache // nil without a bucket
 
 	isolation Isolation

@@ -17,6 +17,7 @@ import (
 // modelLog is a log with two partitions, and a list of the batches that it should have.
 type modelLog struct {
 	Reader
+	writer  *catalog.Catalog
 	t       *testing.T
 	rng     *rand.Rand
 	term    uint64
@@ -33,9 +34,9 @@ type modelBatch struct {
 func (m *modelLog) append(kind storage.Kind, body []byte) {
 	last := m.Log.LastPlace()
 	e := storage.NewEntry(last.Index+1, m.term, kind, body)
-	require.NoError(m.t, m.Catalog.Add(&e, last.Offset))
+	require.NoError(m.t, m.writer.Add(&e, last.Offset))
 	require.NoError(m.t, m.Log.WriteEntries(e))
-	m.Catalog.Commit(e.Index)
+	m.writer.Commit(e.Index)
 }
 
 // appendBatch appends a batch with random records, sometimes in a new term.
@@ -45,7 +46,7 @@ func (m *modelLog) appendBatch(partition uint32) {
 	}
 	u, _ := m.Catalog.Usage(partition)
 	records := make([]batch.Record, 1+m.rng.IntN(4))
-	b := modelBatch{partition, u.End, u.End + uint64(len(records)), m.Catalog.Next(), m.term, nil, m.Log.EndOffset()}
+	b := modelBatch{partition, u.End, u.End + uint64(len(records)), m.writer.Next(), m.term, nil, m.Log.EndOffset()}
 	for i := range records {
 		b.times = append(b.times, 1000+int64(b.index/4)+m.rng.Int64N(50))
 		records[i] = batch.Record{Value: make([]byte, 200), Timestamp: b.times[i]}
@@ -147,8 +148,9 @@ func TestSearchByTimeSkipsBatches(t *testing.T) {
 	log, err := storage.Open("log", storage.Options{FS: vfs.NewMem(), SegmentBytes: 64 << 10})
 	require.NoError(t, err)
 	defer log.Close()
-	m := &modelLog{Reader: Reader{Log: log, Catalog: catalog.New(10, catalog.DefaultPolicy)}, t: t, term: 1}
-	body, _ := m.Catalog.Change([]catalog.Change{{Op: catalog.Create, Name: "a", Partitions: 2}})
+	topics := catalog.New(10, catalog.DefaultPolicy)
+	m := &modelLog{Reader: Reader{Log: log, Catalog: topics.Reader()}, writer: topics, t: t, term: 1}
+	body, _ := m.writer.Change([]catalog.Change{{Op: catalog.Create, Name: "a", Partitions: 2}})
 	m.append(storage.KindControl, body)
 	add := func(partition uint32, ms int64) {
 		u, _ := m.Catalog.Usage(partition)
@@ -176,12 +178,13 @@ func TestSearchesOfPartitions(t *testing.T) {
 	for seed := range uint64(20) {
 		log, err := storage.Open("log", storage.Options{FS: vfs.NewMem(), SegmentBytes: 16 << 10})
 		require.NoError(t, err)
-		m := &modelLog{Reader: Reader{Log: log, Catalog: catalog.New(10, catalog.DefaultPolicy)}, t: t, rng: rand.New(rand.NewPCG(seed, 0)), term: 1}
+		topics := catalog.New(10, catalog.DefaultPolicy)
+		m := &modelLog{Reader: Reader{Log: log, Catalog: topics.Reader()}, writer: topics, t: t, rng: rand.New(rand.NewPCG(seed, 0)), term: 1}
 		m.check(0)
 		for range 100 {
 			m.appendBatch(0)
 		}
-		body, _ := m.Catalog.Change([]catalog.Change{{Op: catalog.Create, Name: "a", Partitions: 1}})
+		body, _ := m.writer.Change([]catalog.Change{{Op: catalog.Create, Name: "a", Partitions: 1}})
 		m.append(storage.KindControl, body)
 		for range 300 {
 			m.appendBatch(m.rng.Uint32N(2))

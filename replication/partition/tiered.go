@@ -16,7 +16,7 @@ import (
 
 // objectsFrom returns the live objects of a partition that end after an offset. Without any, the log has the records from there on.
 func (r Reader) objectsFrom(partition uint32, offset uint64) (catalog.Objects, error) {
-	objects, err := r.Catalog.Objects(partition)
+	objects, err := r.Catalog.Objects().Live(partition)
 	return objects.From(offset), err
 }
 

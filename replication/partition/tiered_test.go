@@ -35,7 +35,8 @@ func newTieredLog(t *testing.T, seed uint64) *tieredLog {
 	log, err := storage.Open("log", l.options)
 	require.NoError(t, err)
 	cache := NewCache(CacheOptions{Bucket: l.bucket, Bytes: 32 << 10, Logger: slog.New(slog.DiscardHandler)})
-	l.modelLog = &modelLog{Reader: Reader{Log: log, Catalog: catalog.New(10, catalog.DefaultPolicy), Cache: cache}, t: t, rng: rand.New(rand.NewPCG(seed, 0)), term: 1}
+	topics := catalog.New(10, catalog.DefaultPolicy)
+	l.modelLog = &modelLog{Reader: Reader{Log: log, Catalog: topics.Reader(), Cache: cache}, writer: topics, t: t, rng: rand.New(rand.NewPCG(seed, 0)), term: 1}
 	t.Cleanup(func() {
 		cache.Close()
 		require.NoError(t, l.Log.Close())
@@ -44,7 +45,7 @@ func newTieredLog(t *testing.T, seed uint64) *tieredLog {
 		l.appendBatch(0)
 	}
 	tiered := []catalog.SettingValue{{Setting: catalog.RemoteStorage, Value: "true"}}
-	body, _ := l.Catalog.Change([]catalog.Change{
+	body, _ := l.writer.Change([]catalog.Change{
 		{Op: catalog.Create, Name: "a", Partitions: 2, Settings: tiered}, {Op: catalog.Create, Name: "b", Partitions: 1},
 		{Op: catalog.Alter, Name: catalog.Default, Settings: tiered},
 	})
@@ -98,13 +99,13 @@ func (l *tieredLog) upload(partition uint32, first, end uint64) *catalog.Object 
 // tier moves about this many further offsets of a partition to the bucket, and returns the local start.
 func (l *tieredLog) tier(partition uint32, offsets uint64) uint64 {
 	u, _ := l.Catalog.Usage(partition)
-	objects, _ := l.Catalog.Objects(partition)
+	objects, _ := l.Catalog.Objects().Live(partition)
 	first := max(u.Start, objects.End())
 	o := l.upload(partition, first, min(first+offsets, u.End))
 	if o == nil {
 		return first
 	}
-	body, err := l.Catalog.EncodeObject(o)
+	body, err := l.writer.Encode(catalog.RecordObject(*o), catalog.Leader{Term: o.Term})
 	require.NoError(l.t, err)
 	l.append(storage.KindControl, body)
 	return o.End
@@ -294,10 +295,10 @@ func TestLocalStartMovesDuringRead(t *testing.T) {
 	} {
 		l := newTieredLog(t, 1)
 		want, o := read(l), l.upload(1, 0, 30)
-		body, err := l.Catalog.EncodeObject(o)
+		body, err := l.writer.Encode(catalog.RecordObject(*o), catalog.Leader{Term: o.Term})
 		require.NoError(t, err)
-		e := storage.NewEntry(l.Catalog.Next(), l.term, storage.KindControl, body)
-		require.NoError(t, l.Catalog.Add(&e, l.Log.EndOffset()))
+		e := storage.NewEntry(l.writer.Next(), l.term, storage.KindControl, body)
+		require.NoError(t, l.writer.Add(&e, l.Log.EndOffset()))
 		l.remove([...]uint64{0, o.End, 0, 0})
 
 		require.NoError(t, l.Log.Close())
@@ -305,7 +306,7 @@ func TestLocalStartMovesDuringRead(t *testing.T) {
 		l.options.FS, l.options.MappedSegments = openHook{l.options.FS, &hook}, 1
 		l.Log, err = storage.Open("log", l.options)
 		require.NoError(t, err)
-		hook = func() { l.Catalog.Commit(e.Index) } // when the read maps a segment
+		hook = func() { l.writer.Commit(e.Index) } // when the read maps a segment
 		require.Equal(t, want, read(l), name)
 	}
 }

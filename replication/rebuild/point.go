@@ -57,7 +57,7 @@ func (s *Source) cut(ctx context.Context) error {
 			s.Mark = p.Base.Time
 		}
 	}
-	base, clean := s.First, s.catalog.Limits().Clean
+	base, clean := s.First, s.catalog.Reader().Watermarks().Clean
 	for i := range s.segments {
 		if s.segments[i].cleaned {
 			base = s.segments[i].last
@@ -76,7 +76,7 @@ func (s *Source) cut(ctx context.Context) error {
 	}
 	s.Undecided.First = s.End.Offset
 	s.Undecided.End = max(s.Undecided.End, s.End.Offset)
-	if _, found := s.catalog.Lookup(s.o.Until.DeletionOf); s.o.Until.DeletionOf != "" && !(found && s.catalog.Complete()) {
+	if _, found := s.catalog.Reader().Lookup(s.o.Until.DeletionOf); s.o.Until.DeletionOf != "" && !(found && s.catalog.Reader().Complete()) {
 		return fmt.Errorf("%w: it has lost the list of topics from before the deletion; use an older backup", ErrIncomplete)
 	}
 	if planted.Bug("base cut freely") {
@@ -87,7 +87,7 @@ func (s *Source) cut(ctx context.Context) error {
 	if index >= s.baseEnd() {
 		return nil
 	}
-	return s.compare(end, clean)
+	return s.compare(end.Reader(), clean)
 }
 
 // findDeletion returns the index of the entry before the last deletion of the topic Options.Until.DeletionOf.
@@ -101,7 +101,7 @@ func (s *Source) findDeletion(ctx context.Context) (index uint64, err error) {
 		}
 		return nil
 	})
-	_, exists := s.catalog.Lookup(topic)
+	_, exists := s.catalog.Reader().Lookup(topic)
 	cleaned := s.First.Offset > 0 || slices.ContainsFunc(s.segments, func(seg segment) bool { return seg.cleaned })
 	switch {
 	case err != nil:
@@ -138,13 +138,13 @@ func (s *Source) find(ctx context.Context) (uint64, error) {
 		switch {
 		case !ok:
 		case e.Entry.Kind == storage.KindControl:
-			earliest, at, ok := catalog.MarkTime(e.Entry.Body)
-			if ok && at <= until.Time.UnixMilli() {
-				marked, s.Mark, s.Undecided.End = e.Entry.Index, time.UnixMilli(at).UTC(), s.End.Offset
-			} else if ok && earliest > until.Time.UnixMilli() {
+			clock, ok := catalog.ParseClockEntry(e.Entry.Body)
+			if ok && clock.Latest <= until.Time.UnixMilli() {
+				marked, s.Mark, s.Undecided.End = e.Entry.Index, time.UnixMilli(clock.Latest).UTC(), s.End.Offset
+			} else if ok && clock.Earliest > until.Time.UnixMilli() {
 				s.Undecided.End = min(s.Undecided.End, e.Entry.Offset)
 			}
-			passed = passed || ok && at > until.Time.UnixMilli() && !until.Time.IsZero()
+			passed = passed || ok && clock.Latest > until.Time.UnixMilli() && !until.Time.IsZero()
 		case passed:
 		case until.includes(&e.Entry):
 			last = e.Entry.Index
@@ -187,19 +187,19 @@ func (s *Source) has(r *batch.Row, records uint32) {
 
 // compare checks that the log still has the records that it had at Options.Until. Later entries may be the reason why
 // earlier records were removed. end is the catalog at the end of the log. Segments up to index clean may have been cleaned.
-func (s *Source) compare(end *catalog.Catalog, clean uint64) error {
-	if clean > 0 && end.Limits().CompactSince > s.End.Index {
+func (s *Source) compare(end *catalog.Reader, clean uint64) error {
+	if clean > 0 && end.Watermarks().Epoch > s.End.Index {
 		return fmt.Errorf("%w: a topic was compacted since, and may have lost records; use an older backup", ErrIncomplete)
 	}
-	first := s.catalog.CompactionLimit()
+	first := s.catalog.Reader().Transactions().CompactionLimit()
 	if planted.Bug("later commit ignored") {
 		first = clean
 	}
-	if first < clean && first < end.CompactionLimit() {
+	if first < clean && first < end.Transactions().CompactionLimit() {
 		return fmt.Errorf("%w: a transaction was open, and compaction may have removed the values before it; choose a later point, or use an older backup",
 			ErrIncomplete)
 	}
-	for _, t := range s.catalog.List("", math.MaxInt) {
+	for _, t := range s.catalog.Reader().List("", math.MaxInt) {
 		if err := s.compareTopic(t, end, clean); err != nil {
 			return err
 		}
@@ -208,10 +208,10 @@ func (s *Source) compare(end *catalog.Catalog, clean uint64) error {
 }
 
 // compareTopic is [Source.compare] for one topic.
-func (s *Source) compareTopic(t catalog.Topic, end *catalog.Catalog, clean uint64) error {
+func (s *Source) compareTopic(t catalog.Topic, end *catalog.Reader, clean uint64) error {
 	for i, n := range t.Partitions {
-		policy, _, _ := s.catalog.Policy(n)
-		u, err := s.catalog.Usage(n)
+		policy, _, _ := s.catalog.Reader().Policy(n)
+		u, err := s.catalog.Reader().Usage(n)
 		if err != nil {
 			return err
 		}
@@ -221,7 +221,7 @@ func (s *Source) compareTopic(t catalog.Topic, end *catalog.Catalog, clean uint6
 		if policy.Compact && s.End.Index < clean {
 			return fmt.Errorf("%w: topic %q was compacted since, so the log cannot end before entry %d; use an older backup", ErrIncomplete, t.Name, clean)
 		}
-		objects, _ := s.catalog.Objects(n) // this catalog has no SetTiered
+		objects, _ := s.catalog.Reader().Objects().Live(n) // this catalog has no SetDurable
 		u.Start = max(u.Start, objects.End())
 		hasBatches := s.whole[n] <= u.Start && s.ends[n] >= u.End
 		if hasBatches && s.uncut[n] <= u.Start || u.Start == u.End {
@@ -245,8 +245,8 @@ func (s *Source) compareTopic(t catalog.Topic, end *catalog.Catalog, clean uint6
 
 // mayHaveHadGaps reports whether an import or aborted transactions can explain the gaps of a topic. Aborted ranges may be forgotten, so
 // only a topic without any batch, or a log without any abort, rules these out.
-func (s *Source) mayHaveHadGaps(t catalog.Topic, end *catalog.Catalog) bool {
-	hadAborts := end.Forgotten() > 0 || end.AbortedRanges() > 0
-	source, _ := s.catalog.ImportSource(t.Name)
+func (s *Source) mayHaveHadGaps(t catalog.Topic, end *catalog.Reader) bool {
+	hadAborts := end.Watermarks().Forgotten > 0 || end.Transactions().AbortedRanges() > 0
+	source, _ := s.catalog.Reader().ImportSource(t.Name)
 	return (hadAborts || source != "") && slices.ContainsFunc(t.Partitions, func(n uint32) bool { return s.ends[n] > 0 })
 }

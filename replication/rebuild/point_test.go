@@ -13,6 +13,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/internal/cleaner"
+	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/vfs"
@@ -29,14 +30,14 @@ func (s *server) clean() {
 
 // newCleaner returns a cleaner that continues with the saved state.
 func (s *server) newCleaner() *cleaner.Cleaner {
-	done := cleaner.Compacted{Index: s.Compacted().Compacted, Since: s.Compacted().Since}
+	done := s.Watermarks().Current().Compacted
 	return cleaner.New(cleaner.Options{Log: s.log, Catalog: s.Catalog(), SegmentBytes: storage.MinSegmentBytes, Compacted: done})
 }
 
 // run runs a cleaner once, and saves its result.
 func (s *server) run(c *cleaner.Cleaner) {
 	require.NoError(s, c.Run())
-	s.Core.Clean(core.Cleaned{Compacted: c.Compacted().Index, Since: c.Compacted().Since})
+	s.Core.Clean(core.Cleaned{Progress: watermark.Progress{Compacted: c.Progress().Compacted}})
 	s.settle()
 }
 
@@ -177,7 +178,7 @@ func testUntilBeforeTrimInBatch(t *testing.T, policy string) {
 	s.tick(10)
 	s.write(1, 0)
 	beforeTrim := s.log.EndOffset()
-	s.do(core.NewStarts(0, catalog.Start{Partition: 1, Offset: 2}))
+	s.do(core.NewControl(catalog.MoveStarts(0, catalog.Start{Partition: 1, Offset: 2})))
 	s.write(1, 0)
 	afterTrim := s.log.EndOffset()
 	var clock time.Duration
@@ -218,7 +219,7 @@ func TestUntilBeforeTrimOfCompactedTopic(t *testing.T) {
 	s.tick(10)
 	s.write(1, 0)
 	beforeTrim := s.log.EndOffset()
-	s.do(core.NewStarts(0, catalog.Start{Partition: 1, Offset: 1}))
+	s.do(core.NewControl(catalog.MoveStarts(0, catalog.Start{Partition: 1, Offset: 1})))
 	s.run(s.newCleaner())
 	s.stop()
 

@@ -99,7 +99,9 @@ func (s *server) write(n int, partitions ...uint32) (last uint64) {
 	return last
 }
 
-func (s *server) producer() int64 { return s.Catalog().ProducerID(s.do(core.NewProducerID()).Index) }
+func (s *server) producer() int64 {
+	return s.Catalog().Producers().ID(s.do(core.NewControl(catalog.IssueProducerID())).Index)
+}
 
 // stop stops the server.
 func (s *server) stop() {
@@ -164,7 +166,7 @@ func options(fsys vfs.FS, seed uint64) Options {
 // requireSkipped checks that the log has skipped the ids of the former log, which has issued this id.
 func (s *server) requireSkipped(former int64) {
 	for index := range uint64(1000) {
-		require.NotEqual(s.T, former, s.Catalog().ProducerID(index), "a producer id is issued again")
+		require.NotEqual(s.T, former, s.Catalog().Producers().ID(index), "a producer id is issued again")
 	}
 }
 

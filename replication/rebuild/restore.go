@@ -102,7 +102,7 @@ func (s *Source) baseEnd() uint64 {
 
 // beginPieces is called before the first entry of the pieces. Nodes have removed aborted batches since the base, but the backup has not.
 func (s *Source) beginPieces() {
-	s.inPieces, s.baseOutdated = true, s.Outdated(s.catalog)
+	s.inPieces, s.baseOutdated = true, s.Outdated(s.catalog.Reader())
 	s.catalog.KeepForgotten()
 	if s.o.needed != nil {
 		s.o.needed.addLive(s)
@@ -114,7 +114,7 @@ func (s *Source) outdated() bool {
 	if s.inPieces {
 		return s.baseOutdated
 	}
-	return s.Outdated(s.catalog)
+	return s.Outdated(s.catalog.Reader())
 }
 
 // purge removes the batches whose ranges the pieces have forgotten from the new log.

@@ -62,7 +62,7 @@ const (
 
 // PartitionName returns the topic and the number of a partition in it, as text.
 func (s *Source) PartitionName(partition uint32) string {
-	if t, exists := s.catalog.TopicOf(partition); exists {
+	if t, exists := s.catalog.Reader().TopicOf(partition); exists {
 		return fmt.Sprintf("topic %s, partition %d", t.Name, slices.Index(t.Partitions, partition))
 	}
 	return fmt.Sprintf("a deleted topic, partition number %d in the log", partition)
@@ -95,7 +95,7 @@ func (s *Source) reach(index, offset uint64) {
 
 // lose tells the catalogs that entries up to this index are lost, with this many records.
 func (s *Source) lose(index, records uint64) {
-	if s.catalog.Complete() {
+	if s.catalog.Reader().Complete() {
 		s.salvage.salvager.Correct(s.catalog)
 		s.salvage.outcomes = true
 	}
@@ -125,7 +125,7 @@ func (s *Source) salvageEntry(seg *segment, e *storage.Entry) error {
 		s.lose(e.Index, 0)
 	}
 	s.catalog.Commit(e.Index)
-	s.Level = max(s.Level, s.catalog.Level()) // the state may be lost, and later damage empties the catalog
+	s.Level = max(s.Level, s.catalog.Reader().Level()) // the state may be lost, and later damage empties the catalog
 	return nil
 }
 
@@ -149,13 +149,13 @@ func (s *Source) finishSalvage() {
 	}
 	unnamed, holes := s.salvage.salvager.Finish(s.End.Index+1, s.ends)
 	s.UnknownObjects = s.End.Index < s.Tiered
-	if !s.catalog.Complete() {
+	if !s.catalog.Reader().Complete() {
 		s.catalog, s.Unnamed, s.salvage.torn = s.salvage.guess, unnamed, s.salvage.salvager.Torn()
 		s.UnknownOutcomes = s.Transactional && !s.salvage.outcomes
 		s.UnknownChanges = s.salvage.lostControl || len(unnamed) > 0
 		s.UnknownObjects = s.UnknownObjects || s.UnknownChanges && s.mayHaveObjects()
 	}
-	s.Holes = append(holes, s.catalog.ObjectHoles()...)
+	s.Holes = append(holes, s.catalog.Reader().Objects().Holes()...)
 	if s.UnknownObjects {
 		s.Holes = append(s.Holes, s.holesAfterObjects()...)
 	}
@@ -163,13 +163,13 @@ func (s *Source) finishSalvage() {
 
 // holesAfterObjects returns the offsets of tiered partitions between the last known object and the first batch in the log.
 func (s *Source) holesAfterObjects() (holes []catalog.Hole) {
-	for _, t := range s.catalog.List("", math.MaxInt) {
+	for _, t := range s.catalog.Reader().List("", math.MaxInt) {
 		for _, n := range t.Partitions {
-			policy, start, _ := s.catalog.Policy(n)
-			objects, _ := s.catalog.Objects(n) // this catalog has no SetTiered
+			policy, start, _ := s.catalog.Reader().Policy(n)
+			objects, _ := s.catalog.Reader().Objects().Live(n) // this catalog has no SetDurable
 			local, hasBatches := s.firsts[n]
 			if !hasBatches && s.LostEnd == nil { // otherwise the partition's end is far too high
-				usage, _ := s.catalog.Usage(n) // the partition exists
+				usage, _ := s.catalog.Reader().Usage(n) // the partition exists
 				local = usage.End
 			}
 			if first := max(start, objects.End()); policy.Tiering.Enabled && first < local {
@@ -182,12 +182,12 @@ func (s *Source) holesAfterObjects() (holes []catalog.Hole) {
 
 // mayHaveLostEnd reports whether damage may have destroyed the last record of a partition that exists.
 func (s *Source) mayHaveLostEnd(partition uint32) bool {
-	usage, _ := s.catalog.Usage(partition)
+	usage, _ := s.catalog.Reader().Usage(partition)
 	lostLaterEntry := max(s.salvage.lostAnyBatch, s.salvage.lostBatch[partition]) > s.lastEntries[partition]
 	return lostLaterEntry && usage.End > s.ends[partition] // a later checkpoint can prove that the partition has lost nothing
 }
 
 // mayHaveObjects reports whether the log shows any sign of tiering. The damage may have hit the state, or any entry.
 func (s *Source) mayHaveObjects() bool {
-	return s.Tiered > 0 || s.catalog.ObjectCount() > 0 || s.catalog.AnyPolicy(func(p catalog.Policy) bool { return p.Tiering.Enabled })
+	return s.Tiered > 0 || s.catalog.Reader().Objects().Count() > 0 || s.catalog.Reader().AnyPolicy(func(p catalog.Policy) bool { return p.Tiering.Enabled })
 }

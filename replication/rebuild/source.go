@@ -349,7 +349,7 @@ func (s *Source) entry(seg *segment, e *storage.Entry) error {
 		return fmt.Errorf("list of topics: %w", err)
 	}
 	s.catalog.Commit(e.Index)
-	if s.inPieces && s.o.needed != nil && s.catalog.Recorded() == e.Index {
+	if s.inPieces && s.o.needed != nil && s.catalog.Reader().Watermarks().Recorded == e.Index {
 		s.o.needed.addLive(s)
 	}
 	return nil
@@ -377,7 +377,7 @@ func (s *Source) check() error {
 	case s.End == s.First:
 		return fmt.Errorf("%s: %w: it has no entries", s.dir, ErrIncomplete)
 	}
-	if !s.catalog.Complete() {
+	if !s.catalog.Reader().Complete() {
 		return fmt.Errorf("%s: %w: it does not have the list of all topics", s.dir, ErrIncomplete)
 	}
 	return nil

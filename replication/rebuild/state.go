@@ -72,7 +72,7 @@ func (s *Source) States(ctx context.Context, topics ...string) ([]State, error) 
 	states, partitions := make([]State, len(topics)), make([]uint32, len(topics))
 	endingIn := map[uint64][]int{} // positions in topics, by the index of the entry with their last record
 	for i, name := range topics {
-		if t, exists := s.catalog.Lookup(name); exists {
+		if t, exists := s.catalog.Reader().Lookup(name); exists {
 			partitions[i] = t.Partitions[0]
 			states[i] = State{Exists: true, MayBeOutdated: s.mayHaveLostEnd(partitions[i])}
 			index := s.lastEntries[partitions[i]]
@@ -121,7 +121,7 @@ func (s *Source) NewestState(ctx context.Context, topic string, contents *reposi
 	}
 	var last lastBatch
 	var complete bool
-	if t, exists := s.catalog.Lookup(topic); exists {
+	if t, exists := s.catalog.Reader().Lookup(topic); exists {
 		last.partition = t.Partitions[0]
 	} else { // this needs a pass of its own, because a cleaned log has the topic's records before the checkpoint with its name
 		complete, err = s.visitLater(ctx, contents, func(e *storage.Entry) {
@@ -170,7 +170,7 @@ type Carry struct {
 // appendCarry appends s.Carry to the log of the new cluster. Its only member commits these entries when it starts.
 func (s *Source) appendCarry(log *storage.Log) error {
 	name := s.Carry.Topic.Name
-	if _, exists := s.catalog.Lookup(name); !exists {
+	if _, exists := s.catalog.Reader().Lookup(name); !exists {
 		body, refused := s.catalog.Change([]catalog.Change{s.Carry.Topic})
 		if refused[0] != nil {
 			return refused[0]
@@ -182,8 +182,8 @@ func (s *Source) appendCarry(log *storage.Log) error {
 	if len(s.Carry.Records) == 0 {
 		return nil
 	}
-	t, _ := s.catalog.Lookup(name)
-	usage, err := s.catalog.Usage(t.Partitions[0])
+	t, _ := s.catalog.Reader().Lookup(name)
+	usage, err := s.catalog.Reader().Usage(t.Partitions[0])
 	if err != nil {
 		return err
 	}

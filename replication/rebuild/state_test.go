@@ -62,7 +62,7 @@ func TestNewestStateInCleanedBase(t *testing.T) {
 	s.create("state", 1)
 	s.write(3, 1)
 	s.write(200, 0)
-	s.do(core.NewStarts(s.Catalog().AppliedSettings(), catalog.Start{Offset: 200}))
+	s.do(core.NewControl(catalog.MoveStarts(s.Catalog().AppliedSettings(), catalog.Start{Offset: 200})))
 	s.tick(10)
 	s.clean()
 	require.Greater(t, s.log.FirstPlace().Index, uint64(10))

@@ -37,7 +37,7 @@ func newTieredHistory(t *testing.T, finish func(*server)) *tieredHistory {
 		batches := partition.Reader{Log: s.log, Catalog: s.Catalog()}.Copies(t.Context(), id.Partition, id.First, id.First+10)
 		o, err := repository.WriteTiered(t.Context(), h.bucket, repository.TieredSource{TieredID: id, Batches: batches, BlockBytes: 4000}, repository.Transfer{})
 		require.NoError(t, err)
-		h.entries = append(h.entries, s.do(core.NewObject(catalog.Object{Tiered: o})).Index)
+		h.entries = append(h.entries, s.do(core.NewControl(catalog.RecordObject(catalog.Object{Tiered: o}))).Index)
 	}
 	s.tick(10)
 	finish(s)
@@ -139,8 +139,8 @@ func TestSalvageObjectsFromCheckpoint(t *testing.T) {
 // If the names of topics are lost, their partitions keep their objects, also without any batch in the log.
 func TestSalvageUnnamedObjects(t *testing.T) {
 	h := newTieredHistory(t, func(s *server) {
-		s.do(core.NewStarts(s.Catalog().AppliedSettings(), catalog.Start{Partition: 1, Offset: 10}))
-		s.do(core.NewSweep(0))
+		s.do(core.NewControl(catalog.MoveStarts(s.Catalog().AppliedSettings(), catalog.Start{Partition: 1, Offset: 10})))
+		s.do(core.NewControl(catalog.Sweep(0)))
 		cleanTiered(s)
 	})
 	h.damageEntries(t, func(e *storage.Entry) bool { return e.Kind == storage.KindControl && e.Body[0] == 0x12 })
@@ -168,7 +168,7 @@ func TestRecoverForgetsUncommittedObjects(t *testing.T) {
 
 	s := start(t, h.disk, "recovered")
 	defer s.stop()
-	require.Equal(t, 1, s.Catalog().ObjectCount())
+	require.Equal(t, 1, s.Catalog().Objects().Count())
 	require.Len(t, h.offsets(s, 1), 40)
 }
 

@@ -23,10 +23,10 @@ func (s *Source) Topics() ([]Topic, error) {
 		return nil, err
 	}
 	var topics []Topic
-	for _, t := range s.catalog.List("", math.MaxInt) {
+	for _, t := range s.catalog.Reader().List("", math.MaxInt) {
 		topic := Topic{Name: t.Name, Partitions: len(t.Partitions)}
 		for _, n := range t.Partitions {
-			u, err := s.catalog.Usage(n)
+			u, err := s.catalog.Reader().Usage(n)
 			if err != nil {
 				return nil, err
 			}
@@ -40,7 +40,7 @@ func (s *Source) Topics() ([]Topic, error) {
 // Aborted returns the transactions that the new cluster aborts: they are open, or may have lost entries. Call it before
 // the new log is built.
 func (s *Source) Aborted() []catalog.Transaction {
-	return slices.Concat(s.salvage.torn, s.catalog.OpenTransactions())
+	return slices.Concat(s.salvage.torn, s.catalog.Reader().Transactions().Open())
 }
 
 // MarkerKey returns the key of the record that began a transaction of [Source.Aborted], or "" if the log has lost that record.
@@ -57,7 +57,7 @@ func (s *Source) noteMarker(m catalog.Marker, key []byte) {
 // Objects returns the number and the bytes of the objects that have the tiered records of the log. It also returns an error for each one
 // that no listing has.
 func (s *Source) Objects(listings ...repository.TieredSizes) (count int, bytes int64, absent []error) {
-	all, _ := s.catalog.AllObjects() // it fails only in a node's catalog
+	all, _ := s.catalog.Reader().Objects().AllLive() // it fails only in a node's catalog
 	for _, objects := range all {
 		count, bytes = count+len(objects), bytes+objects.Bytes()
 		for i := range objects {
@@ -68,7 +68,7 @@ func (s *Source) Objects(listings ...repository.TieredSizes) (count int, bytes i
 				}
 			}
 			if err != nil {
-				absent = append(absent, fmt.Errorf("%s: %w", s.catalog.Describe(&objects[i]), err))
+				absent = append(absent, fmt.Errorf("%s: %w", s.catalog.Reader().Objects().Describe(&objects[i]), err))
 			}
 		}
 	}
@@ -77,8 +77,8 @@ func (s *Source) Objects(listings ...repository.TieredSizes) (count int, bytes i
 
 // Importing returns the topics whose import is not finished in the new log.
 func (s *Source) Importing() (names []string) {
-	for _, t := range s.catalog.List("", math.MaxInt) {
-		if _, importing := s.catalog.ImportSource(t.Name); importing {
+	for _, t := range s.catalog.Reader().List("", math.MaxInt) {
+		if _, importing := s.catalog.Reader().ImportSource(t.Name); importing {
 			names = append(names, t.Name)
 		}
 	}

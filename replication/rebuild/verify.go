@@ -50,13 +50,13 @@ type neededObjects map[repository.Tiered]string
 
 // addLive adds the objects that readers of a log need at the entry up to which it has been read.
 func (n neededObjects) addLive(s *Source) {
-	all, _ := s.catalog.AllObjects() // it fails only in a node's catalog
+	all, _ := s.catalog.Reader().Objects().AllLive() // it fails only in a node's catalog
 	for _, objects := range all {
 		for _, o := range slices.Backward(objects) {
 			if _, known := n[o.Tiered]; known { // and so are the earlier ones, because a partition gets objects only at its end
 				break
 			}
-			n[o.Tiered] = s.catalog.Describe(&o)
+			n[o.Tiered] = s.catalog.Reader().Objects().Describe(&o)
 		}
 	}
 }

@@ -387,11 +387,11 @@ func (n *node) addCommitted(i uint64, p storage.Place) bool {
 	defer lease.Release()
 	n.places[i] = p
 	n.lastCommitted = max(n.lastCommitted, i)
-	forgotten := n.catalog.Forgotten()
+	forgotten := n.catalog.Reader().Watermarks().Forgotten
 	if err := n.addEntry(&entries[0]); err != nil {
 		n.violated("node %d: committed entry %d: %v", n.id, i, err)
 	}
-	if index := n.catalog.Forgotten(); index > forgotten {
+	if index := n.catalog.Reader().Watermarks().Forgotten; index > forgotten {
 		n.checkForgotten(index)
 	}
 	if n.now < n.plan.disaster {

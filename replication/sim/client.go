@@ -297,8 +297,8 @@ func (c *client) acknowledged(r *request, i int, a *core.Append) {
 func (c *client) idempotent() {
 	if c.producer < 0 {
 		c.ask(func(n *node, answer func(func())) {
-			n.append(core.NewProducerID(), func(a *core.Append) {
-				id := n.core.Catalog().ProducerID(a.Index)
+			n.append(core.NewControl(catalog.IssueProducerID()), func(a *core.Append) {
+				id := n.core.Catalog().Producers().ID(a.Index)
 				answer(func() {
 					if a.Err == nil {
 						c.producer, c.sequences = id, map[*partition]int32{}

@@ -22,8 +22,8 @@ type singleServer struct {
 	core *core.Core
 }
 
-func (c singleServer) Term() uint64              { return c.core.BasicStatus().Term }
-func (c singleServer) Catalog() *catalog.Catalog { return c.core.Catalog() }
+func (c singleServer) Term() uint64             { return c.core.BasicStatus().Term }
+func (c singleServer) Catalog() *catalog.Reader { return c.core.Catalog() }
 func (c singleServer) Partitions() readpath.Reader {
 	return readpath.Reader{Log: c.log, Catalog: c.Catalog()}
 }

@@ -102,7 +102,7 @@ func (c *client) consume() {
 	if c.now < c.node().pausedUntil {
 		return // the join would fail when the node wakes up, and with it the fetches that test this moment
 	}
-	if _, exists := c.catalog.Lookup(offsetsTopic); !exists {
+	if _, exists := c.catalog.Reader().Lookup(offsetsTopic); !exists {
 		c.ask(func(n *node, _ func(func())) {
 			n.append(core.NewChanges(statelog.Creation(offsetsTopic)), func(*core.Append) {})
 		}, c.done)

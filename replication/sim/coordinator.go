@@ -27,7 +27,7 @@ type Transactions interface {
 
 // MachineConfig is what a machine needs to know about its node.
 type MachineConfig struct {
-	Catalog *catalog.Catalog
+	Catalog *catalog.Reader
 	Elected time.Time
 	// TermState is a variable that all machines of one term on the node share. It is nil at first.
 	TermState *any
@@ -135,12 +135,12 @@ func (n *node) coordinate(r Request, done func(Producer, error)) {
 			return
 		}
 		n.resume(func() {
-			n.append(core.NewProducerID(), func(a *core.Append) {
+			n.append(core.NewControl(catalog.IssueProducerID()), func(a *core.Append) {
 				if a.Err != nil {
 					done(NoProducer, a.Err)
 					return
 				}
-				r.NewID = n.core.Catalog().ProducerID(a.Index)
+				r.NewID = n.core.Catalog().Producers().ID(a.Index)
 				n.resume(func() { n.coordinate(r, done) })
 			})
 		})

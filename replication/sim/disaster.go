@@ -178,7 +178,7 @@ func (w *world) restart(n *node) {
 	w.fenceAll(end.Index)
 	for i, p := range old.partitions {
 		now := w.partitions[i]
-		_, now.expired, _ = old.topics.catalog.Policy(p.number)
+		_, now.expired, _ = old.topics.catalog.Reader().Policy(p.number)
 		now.trimmed, now.dropping = p.trimmed, p.dropping || !slices.Contains(w.live, now) // the new log may not have it yet
 		// The node may have copied segments that others had compacted because of later entries, which are lost.
 		now.compacted, now.tombstones = now.compacted || p.compacted, min(now.tombstones, p.tombstones)

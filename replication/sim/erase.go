@@ -23,7 +23,7 @@ func (w *world) checkErased() {
 	}
 	dead := map[*record]bool{}
 	for _, r := range w.records {
-		policy, start, exists := w.catalog.Policy(r.partition.number)
+		policy, start, exists := w.catalog.Reader().Policy(r.partition.number)
 		if !exists || r.offset < max(start, w.localStart(r.partition)) || policy.Compact && r.key != "" && r.partition.latest[r.key] > r.offset {
 			dead[r] = true
 		}
@@ -35,7 +35,7 @@ func (w *world) checkErased() {
 	w.stats.Erased += len(dead)
 	const timeout = 2 * time.Minute
 	deadline, last, since := w.now+timeout, w.lastCommitted, w.now
-	for w.now < since+rest || !w.agreed() || w.nodes[0].core.Catalog().AbortedRanges() > 0 {
+	for w.now < since+rest || !w.agreed() || w.nodes[0].core.Catalog().Transactions().AbortedRanges() > 0 {
 		w.runUntil(w.now + time.Second)
 		if w.lastCommitted != last {
 			last, since = w.lastCommitted, w.now

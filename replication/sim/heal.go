@@ -17,7 +17,7 @@ func (w *world) damageAll() {
 	if rng.IntN(4) > 0 || !w.mayLose(lost) {
 		lost = nil
 	}
-	limits := w.nodes[0].core.Catalog().Limits() // all nodes agree
+	limits := w.nodes[0].core.Catalog().Watermarks() // all nodes agree
 	sources := slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n == lost || n.core.Behind() })
 	if len(sources) < 2 {
 		return // an entry may have no good copy that a node may use
@@ -42,8 +42,8 @@ func (w *world) damageAll() {
 	}
 	w.awaitRepairs(func() {
 		for _, n := range sources {
-			if n.core != nil && n.core.Catalog().Limits().Moved == limits.Moved && n.core.Behind() {
-				w.violated("node %d has fallen behind: it has %+v, and the limits are %+v", n.id, n.core.Compacted(), limits)
+			if n.core != nil && n.core.Catalog().Watermarks().LastRaise.Index == limits.LastRaise.Index && n.core.Behind() {
+				w.violated("node %d has fallen behind: it has %+v, and the limits are %+v", n.id, n.core.Watermarks(), limits)
 			}
 		}
 	})

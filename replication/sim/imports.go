@@ -163,7 +163,7 @@ func (m importer) begin() {
 }
 
 // nextRequests returns requests that arrive together: up to two appends, or a trim, and sometimes the end of the import among them.
-func (m importer) nextRequests(from *catalog.Catalog, t catalog.Topic) (requests []*core.Append) {
+func (m importer) nextRequests(from *catalog.Reader, t catalog.Topic) (requests []*core.Append) {
 	ends := make([]uint64, len(t.Partitions))
 	for i, number := range t.Partitions {
 		u, _ := from.Usage(number) // the leader refuses a wrong end
@@ -174,7 +174,7 @@ func (m importer) nextRequests(from *catalog.Catalog, t catalog.Topic) (requests
 		p := m.known(t.Partitions[i])
 		offset := min(p.someOffset(m.rng.IntN(len(p.records)/2+1)), ends[i])
 		p.trimmed = max(p.trimmed, offset)
-		return []*core.Append{core.NewStarts(0, catalog.Start{Partition: p.number, Offset: offset})}
+		return []*core.Append{core.NewControl(catalog.MoveStarts(0, catalog.Start{Partition: p.number, Offset: offset}))}
 	}
 	for range 1 + m.rng.IntN(2) {
 		if a := m.nextAppend(t, ends); len(a.Batches) > 0 {
@@ -260,7 +260,7 @@ func (m importer) checkOutcomes(n *node, requests []*core.Append) {
 
 // addImport records the state of the import of a topic's partition i.
 func (w *world) addImport(p *partition, t catalog.Topic, i int) {
-	name, importing := w.catalog.ImportSource(t.Name)
+	name, importing := w.catalog.Reader().ImportSource(t.Name)
 	if p.importing && !importing {
 		w.stats.FinishedImports++
 	}
@@ -342,7 +342,7 @@ func (w *world) checkImportsExpire() {
 
 // beginsAncient reports whether a partition has retention.ms, and its first object, or else its first batch, is imported and ancient.
 func (w *world) beginsAncient(p *partition) bool {
-	policy, start, _ := w.catalog.Policy(p.number)
+	policy, start, _ := w.catalog.Reader().Policy(p.number)
 	kept := slices.DeleteFunc(slices.Clone(p.between(start, p.end())), func(r *record) bool { return r.hole })
 	if policy.RetentionMillis < 0 || len(kept) == 0 || w.mayLack(kept[0]) {
 		return false
@@ -350,7 +350,7 @@ func (w *world) beginsAncient(p *partition) bool {
 	// A trim can leave only holes of the first batch. That batch still expires by the timestamps of its trimmed records.
 	firstIndex := p.between(start, p.end())[0].index
 	index := kept[0].index
-	if objects, _ := w.catalog.Objects(p.number); len(objects) > 0 { // the model has no SetTiered
+	if objects, _ := w.catalog.Reader().Objects().Live(p.number); len(objects) > 0 { // the model has no SetDurable
 		index = objects[0].Index
 	}
 	return !slices.ContainsFunc(p.records, func(r *record) bool {

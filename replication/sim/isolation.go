@@ -118,7 +118,7 @@ func (n *node) checkEntries(from uint64) error {
 			}
 		}
 		lease.Release()
-		if end, _ := n.core.Catalog().TieredEnd(); errors.Is(err, storage.ErrOutOfRange) && from < end {
+		if end, _ := n.core.Catalog().Objects().End(); errors.Is(err, storage.ErrOutOfRange) && from < end {
 			return n.checkEntries(end)
 		}
 		if err != nil {
@@ -159,7 +159,7 @@ func (n *node) uncommitted(first, last uint64) (found *record) {
 
 // checkPurged checks the value of Cleaned.Purged that the node has saved.
 func (n *node) checkPurged() {
-	purged := n.core.Compacted().Purged
+	purged := n.core.Watermarks().Durable().Purged
 	if r := n.uncommitted(1, purged); r != nil {
 		n.violated("node %d is purged up to entry %d, but has %v", n.id, purged, r)
 	}
@@ -168,7 +168,7 @@ func (n *node) checkPurged() {
 // afterWrite checks a write that raises Purged from this value, or has entries below it. Sometimes it then damages the node, so that
 // the repair asks members that still have the aborted batches.
 func (n *node) afterWrite(w *core.Write, purged uint64) {
-	raised := n.core.Compacted().Purged > purged
+	raised := n.core.Watermarks().Durable().Purged > purged
 	if first, _ := w.Span(); raised || first > 0 && first <= purged {
 		n.checkPurged()
 	}

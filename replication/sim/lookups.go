@@ -43,7 +43,7 @@ func (n *node) checkGaps() {
 	}
 	topics := n.core.Catalog()
 	for _, o := range slices.Backward(n.recordings) {
-		r, unsaved, unknown := o.first, o.index > topics.Tiered(), o.index > topics.Applied()
+		r, unsaved, unknown := o.first, o.index > topics.Durable().Tiered, o.index > topics.Applied()
 		if !unsaved && !unknown {
 			return
 		}
@@ -51,7 +51,7 @@ func (n *node) checkGaps() {
 			_, lease, err := n.log.Read(r.global)
 			lease.Release()
 			if errors.Is(err, storage.ErrNoRecord) || errors.Is(err, storage.ErrOutOfRange) {
-				n.violated("node %d has saved entry %d as tiered, but lacks %v, whose object is in entry %d", n.id, topics.Tiered(), r, o.index)
+				n.violated("node %d has saved entry %d as tiered, but lacks %v, whose object is in entry %d", n.id, topics.Durable().Tiered, r, o.index)
 			}
 		}
 		if u, err := topics.Usage(r.partition.number); unknown && err == nil && u.Start <= r.offset && r.offset < u.End {

@@ -68,7 +68,7 @@ func (w *world) startMembers() {
 
 // next sends the member's next request, until the clients stop and all partitions have owners.
 func (m *member) next() {
-	_, ready := m.catalog.Lookup(offsetsTopic)
+	_, ready := m.catalog.Reader().Lookup(offsetsTopic)
 	changes := m.request.Group != stableGroup
 	switch {
 	case m.gone || m.group.ended || m.stopClients && m.hasAllOwners():
@@ -258,7 +258,7 @@ func (m *member) hasAllOwners() bool {
 		return false
 	}
 	counts := map[[16]byte]int{{}: FixedPartitions}
-	for _, t := range listTopics(m.catalog) {
+	for _, t := range listTopics(m.catalog.Reader()) {
 		if strings.HasPrefix(t.Name, "topic-") && slices.ContainsFunc(g.members, func(o *member) bool { return o.request.Pattern }) {
 			counts[m.node().core.Catalog().TopicID(t)] = len(t.Partitions) // the model lacks the id of the cluster
 		}

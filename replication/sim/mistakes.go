@@ -89,7 +89,7 @@ func (n *node) unmount(duration time.Duration) {
 
 // claimed reports whether the prefix has the log's current claim.
 func (b *bucketService) claimed() bool {
-	return b.objects[b.catalog.BucketState().Current.Key(b.clusterID())] != nil
+	return b.objects[b.catalog.Reader().BucketState().Current.Key(b.clusterID())] != nil
 }
 
 // clusterID returns the id of the cluster, or 0 if no node leads.
@@ -105,7 +105,7 @@ func (b *bucketService) cloneCluster(rng *stream) {
 	if !ok || !b.claimed() || leader.damaged {
 		return
 	}
-	prefix, cluster, version := b.prefix, b.clusterID(), b.catalog.BucketState().Version
+	prefix, cluster, version := b.prefix, b.clusterID(), b.catalog.Reader().BucketState().Version
 	start := func() {
 		_ = repository.WriteClaim(context.Background(), b.objects, cluster, repository.Claim{Writer: rng.Uint64(), Serial: version + 1})
 	}
@@ -115,7 +115,7 @@ func (b *bucketService) cloneCluster(rng *stream) {
 	}
 	b.after(rng.between(0, 10*time.Second), func() {
 		// A copy that still knows all claims is as good as the original, and would take its place. The model has only one history.
-		outdated := b.catalog.BucketState().Current.Serial > version+1
+		outdated := b.catalog.Reader().BucketState().Current.Serial > version+1
 		if b.prefix != prefix || b.cloned || b.faultsOver || !outdated {
 			return
 		}
@@ -132,7 +132,7 @@ func (b *bucketService) cloneCluster(rng *stream) {
 
 // deleteUnknownClaims plays an operator who has read about the conflict, and tidies up by hand. The refusal must outlast that.
 func (b *bucketService) deleteUnknownClaims(p *prefix, cluster repository.Cluster) {
-	state := b.catalog.BucketState()
+	state := b.catalog.Reader().BucketState()
 	if p != b.prefix || p.frozenAt == 0 || state.Conflict == catalog.NoConflict {
 		return
 	}

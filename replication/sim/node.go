@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/internal/cleaner"
 	"github.com/zue-log/zue/replication/internal/upload"
@@ -191,7 +192,7 @@ func (n *node) boot() {
 	n.groups, n.coordinator = statelog.NewLeader(stateNode{n}, n.newMachine), coordinator{}
 	n.cleaner = cleaner.New(cleaner.Options{Log: log, Catalog: n.core.Catalog(), SegmentBytes: storage.MinSegmentBytes, CompactionMemory: 10_000,
 		Now: func() time.Duration { return n.now + time.Millisecond }, MinBound: minBound, Free: n.free,
-		Compacted: cleaner.Compacted{Index: n.core.Compacted().Compacted, Since: n.core.Compacted().Since}})
+		Compacted: n.core.Watermarks().Current().Compacted})
 	n.startUploader()
 	n.later(n.period(), n.tick)
 	n.later(n.stream("cleaning").between(0, time.Second), n.clean)
@@ -250,7 +251,9 @@ func (n *node) tick() {
 }
 
 // outdated reports whether the log may have batches of forgotten ranges.
-func (n *node) outdated() bool { return n.core.Catalog().Forgotten() > n.core.Compacted().Purged }
+func (n *node) outdated() bool {
+	return n.core.Catalog().Watermarks().Forgotten > n.core.Watermarks().Durable().Purged
+}
 
 // tickCore ticks the core, and counts whether it gives up an outdated log.
 func (n *node) tickCore() {
@@ -380,14 +383,14 @@ func (n *node) clean() {
 	if rng := n.stream("crashes while cleaning"); rng.chance(10) && n.plan.crashes > 0 {
 		n.fault.countdown, n.fault.once = 1+rng.IntN(30), false
 	}
-	before, size := n.cleaner.Compacted(), n.log.Metrics().EntryBytes
+	before, size := n.cleaner.Progress().Compacted, n.log.Metrics().EntryBytes
 	err := n.cleaner.Run()
 	n.base = n.log.FirstPlace().Index
-	changed := n.cleaner.Compacted() != before || n.transacts() && n.log.Metrics().EntryBytes < size
+	changed := n.cleaner.Progress().Compacted != before || n.transacts() && n.log.Metrics().EntryBytes < size
 	if changed && !n.fault.powerOff {
 		n.checkCompacted()
 	}
-	if n.transacts() && n.cleaner.Compacted() != before && n.now < n.plan.disaster && n.beforeLateCommit() > 0 {
+	if n.transacts() && n.cleaner.Progress().Compacted != before && n.now < n.plan.disaster && n.beforeLateCommit() > 0 {
 		n.after(0, n.disaster) // earlier than planned, because this moment is rare
 	}
 	if err != nil {
@@ -396,10 +399,8 @@ func (n *node) clean() {
 	if err != nil && !n.diskFailed && !n.damaged && !errors.Is(err, storage.ErrNotSealed) {
 		n.violated("node %d: clean: %v", n.id, err)
 	}
-	done, needs := n.cleaner.Compacted(), n.cleaner.Needs()
-	e := n.core.Clean(core.Cleaned{
-		Compacted: done.Index, Since: done.Since, Purged: n.cleaner.Purged(), Room: n.room, Wanted: needs.Wanted, Wake: needs.Wake,
-	})
+	needs := n.cleaner.Needs()
+	e := n.core.Clean(core.Cleaned{Progress: n.cleaner.Progress(), Needs: core.Needs{Room: n.room, Wanted: needs.Wanted, Wake: needs.Wake}})
 	if e.Now > 0 {
 		starts, err := n.cleaner.Expired(e.Now)
 		if err != nil && !n.diskFailed && !n.damaged && !n.mayFail(err) {
@@ -407,7 +408,7 @@ func (n *node) clean() {
 		}
 		starts = e.Permitted(n.core.Catalog(), starts)
 		if len(starts) > 0 {
-			n.append(core.NewStarts(e.Settings, starts...), func(*core.Append) {})
+			n.append(core.NewControl(catalog.MoveStarts(e.Settings, starts...)), func(*core.Append) {})
 		}
 	}
 	pause := 2 * time.Second
@@ -538,7 +539,7 @@ func (n *node) reportWrite(w *core.Write, err error) {
 	n.report = nil
 	n.writes = n.writes[1:]
 	n.started--
-	purged := n.core.Compacted().Purged
+	purged := n.core.Watermarks().Durable().Purged
 	n.core.Written(w, err)
 	if n.transacts() {
 		n.afterWrite(w, purged)

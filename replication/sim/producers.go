@@ -67,7 +67,7 @@ func (w *world) setRoom(room core.Room) {
 
 // createTable creates tableTopic and offsetsTopic, unless they exist.
 func (w *world) createTable(rng *stream) {
-	if _, exists := w.catalog.Lookup(tableTopic); exists {
+	if _, exists := w.catalog.Reader().Lookup(tableTopic); exists {
 		return
 	}
 	table := statelog.Creation(tableTopic)
@@ -235,7 +235,7 @@ func (t *transactor) sendOffset() {
 // produce appends a batch. Sometimes, the client aborts while the batch is on its way.
 func (t *transactor) produce() {
 	p := t.someWritable()
-	if table, exists := t.catalog.Lookup(tableTopic); exists && t.rng.IntN(2) == 0 {
+	if table, exists := t.catalog.Reader().Lookup(tableTopic); exists && t.rng.IntN(2) == 0 {
 		p = t.known(table.Partitions[0])
 	}
 	sequence := t.sequences[p]

@@ -37,7 +37,7 @@ type topicsVersion struct {
 
 func (w *world) addVersion(index uint64) {
 	if w.bucket != nil {
-		w.versions = append(w.versions, topicsVersion{index, listTopics(w.catalog), w.extents(), w.catalog.Forgotten()})
+		w.versions = append(w.versions, topicsVersion{index, listTopics(w.catalog.Reader()), w.extents(), w.catalog.Reader().Watermarks().Forgotten})
 	}
 }
 

@@ -42,7 +42,7 @@ func (b *bucketService) startTiering() {
 
 // alterTiering changes the tiering of a random topic. Mostly, it turns tiering on.
 func (b *bucketService) alterTiering(rng *stream) {
-	topics := slices.DeleteFunc(listTopics(b.catalog), func(t catalog.Topic) bool { return t.Name == offsetsTopic || t.Name == tableTopic })
+	topics := slices.DeleteFunc(listTopics(b.catalog.Reader()), func(t catalog.Topic) bool { return t.Name == offsetsTopic || t.Name == tableTopic })
 	leader, _, ok := b.leader()
 	if !ok || len(topics) == 0 {
 		return
@@ -125,14 +125,14 @@ func (n *node) mayFail(err error) bool {
 }
 
 // liveObjects returns the live objects of all partitions.
-func liveObjects(c *catalog.Catalog) catalog.Objects {
-	all, _ := c.AllObjects() // without them, the caller's comparison fails
+func liveObjects(c *catalog.Reader) catalog.Objects {
+	all, _ := c.Objects().AllLive() // without them, the caller's comparison fails
 	return slices.Concat(all...)
 }
 
 // localStart returns the end of a partition's live objects, or 0.
 func (w *world) localStart(p *partition) uint64 {
-	objects, _ := w.catalog.Objects(p.number) // the model has no SetTiered
+	objects, _ := w.catalog.Reader().Objects().Live(p.number) // the model has no SetDurable
 	return objects.End()
 }
 
@@ -148,15 +148,15 @@ type recording struct {
 // addObjects records and checks what a committed control entry means for objects.
 func (w *world) addObjects(e *storage.Entry) {
 	for i, o := range w.recordings {
-		if _, start, exists := w.catalog.Policy(o.first.partition.number); o.dead == 0 && (!exists || start >= o.end) {
+		if _, start, exists := w.catalog.Reader().Policy(o.first.partition.number); o.dead == 0 && (!exists || start >= o.end) {
 			w.recordings[i].dead = e.Index
 		}
 	}
-	if w.catalog.Recorded() != e.Index {
+	if w.catalog.Reader().Watermarks().Recorded != e.Index {
 		return
 	}
 	for _, p := range w.live {
-		objects, _ := w.catalog.Objects(p.number) // the model has no SetTiered
+		objects, _ := w.catalog.Reader().Objects().Live(p.number) // the model has no SetDurable
 		for _, o := range objects.From(p.tiered) {
 			w.stats.Objects++
 			p.tiered = o.End
@@ -172,7 +172,7 @@ func (w *world) addObjects(e *storage.Entry) {
 }
 
 // catalogOfNewLog returns the catalog in the checkpoint with which a rebuilt log begins.
-func (w *world) catalogOfNewLog(log *storage.Log) *catalog.Catalog {
+func (w *world) catalogOfNewLog(log *storage.Log) *catalog.Reader {
 	c, first := catalog.New(0, catalog.DefaultPolicy), log.FirstPlace()
 	c.Reset(first)
 	for c.Next() <= log.LastPlace().Index {
@@ -186,21 +186,21 @@ func (w *world) catalogOfNewLog(log *storage.Log) *catalog.Catalog {
 		}
 		c.Commit(e.Index)
 	}
-	return c
+	return c.Reader()
 }
 
 // knowsObject reports whether a catalog has an object, which may be live or dead.
-func knowsObject(c *catalog.Catalog, id repository.TieredID) bool {
-	unknown, err := c.Unknown([]repository.TieredID{id}, 0)
+func knowsObject(c *catalog.Reader, id repository.TieredID) bool {
+	unknown, err := c.Objects().Unknown([]repository.TieredID{id}, 0)
 	return err == nil && len(unknown) == 0
 }
 
 // unrecord makes the model forget the objects that a rebuilt log has not kept. Only entries after index committed may have recorded them.
-func (w *world) unrecord(rebuilt *catalog.Catalog, committed uint64) {
+func (w *world) unrecord(rebuilt *catalog.Reader, committed uint64) {
 	kept := liveObjects(rebuilt)
 	first := slices.IndexFunc(w.recordings, func(r recording) bool {
 		if r.dead != 0 { // the new cluster appends no sweep for an object that it does not know, so the model would keep it forever
-			return r.index > committed && knowsObject(w.catalog, r.id) && !knowsObject(rebuilt, r.id)
+			return r.index > committed && knowsObject(w.catalog.Reader(), r.id) && !knowsObject(rebuilt, r.id)
 		}
 		return !slices.ContainsFunc(kept, func(o catalog.Object) bool { return o.Key() == r.key })
 	})
@@ -235,7 +235,7 @@ func (n *node) checkObjects() {
 	if topics := n.core.Catalog(); topics.Applied() != n.lastCommitted || !topics.CoversLog() {
 		return
 	}
-	got, want := liveObjects(n.core.Catalog()), liveObjects(n.world.catalog)
+	got, want := liveObjects(n.core.Catalog()), liveObjects(n.world.catalog.Reader())
 	if !slices.EqualFunc(got, want, func(a, b catalog.Object) bool { return a.Tiered == b.Tiered }) {
 		n.violated("node %d has the objects %v, not %v", n.id, got, want)
 	}
@@ -256,13 +256,13 @@ func (p *partition) keepsBytes(from uint64, bytes int64) bool {
 
 // tierAtRest reports whether the leader has no work left, the bucket has exactly the live objects, and retention.bytes needs all of them.
 func (b *bucketService) tierAtRest(c *repository.Contents, s upload.TierStatus) bool {
-	live := liveObjects(b.catalog)
-	if s.Lag > 0 || s.Err != nil || s.Copying+s.Missing > 0 || len(c.Tiered()) != len(live) || b.catalog.ObjectCount() != len(live) {
+	live := liveObjects(b.catalog.Reader())
+	if s.Lag > 0 || s.Err != nil || s.Copying+s.Missing > 0 || len(c.Tiered()) != len(live) || b.catalog.Reader().Objects().Count() != len(live) {
 		return false
 	}
 	for _, p := range b.live {
-		policy, _, _ := b.catalog.Policy(p.number)
-		objects, _ := b.catalog.Objects(p.number) // the model has no SetTiered
+		policy, _, _ := b.catalog.Reader().Policy(p.number)
+		objects, _ := b.catalog.Reader().Objects().Live(p.number) // the model has no SetDurable
 		if len(objects) == 0 {
 			continue
 		}

@@ -125,7 +125,7 @@ func (t *topics) known(number uint32) *partition {
 }
 
 // listTopics returns all topics of a catalog.
-func listTopics(c *catalog.Catalog) (topics []catalog.Topic) { return c.List("", 1_000_000) }
+func listTopics(c *catalog.Reader) (topics []catalog.Topic) { return c.List("", 1_000_000) }
 
 // addEntry records a committed entry, which follows the ones that were recorded before.
 func (w *world) addEntry(e *storage.Entry) error {
@@ -141,17 +141,17 @@ func (w *world) addEntry(e *storage.Entry) error {
 	w.catalog.Commit(e.Index)
 	if e.Kind == storage.KindControl {
 		for _, p := range w.live {
-			if _, _, exists := w.catalog.Policy(p.number); !exists {
+			if _, _, exists := w.catalog.Reader().Policy(p.number); !exists {
 				p.deleted = e.Index
 			}
 		}
 		w.live = w.live[:0]
-		for _, t := range listTopics(w.catalog) {
+		for _, t := range listTopics(w.catalog.Reader()) {
 			for i, number := range t.Partitions {
 				p := w.known(number)
 				w.addImport(p, t, i)
 				p.dropping = w.dropping[t.Name]
-				policy, _, _ := w.catalog.Policy(number)
+				policy, _, _ := w.catalog.Reader().Policy(number)
 				p.compacted = p.compacted || policy.Compact
 				p.tombstones = min(p.tombstones, time.Duration(policy.DeleteRetentionMillis)*time.Millisecond)
 				w.live = append(w.live, p)
@@ -238,7 +238,7 @@ func (c *client) somePartition() *partition {
 		from = c.partitions
 	}
 	p := from[c.rng.IntN(len(from))]
-	if t, _ := c.catalog.Lookup(offsetsTopic); slices.Contains(t.Partitions, p.number) {
+	if t, _ := c.catalog.Reader().Lookup(offsetsTopic); slices.Contains(t.Partitions, p.number) {
 		return c.known(0) // only consumers use this topic
 	}
 	return p
@@ -284,9 +284,9 @@ func (c *client) trim() {
 	p := c.somePartition()
 	offset := p.someOffset(c.rng.IntN(len(p.records) + 2))
 	p.trimmed = max(p.trimmed, offset)
-	a := core.NewStarts(0, catalog.Start{Partition: p.number, Offset: offset})
+	a := core.NewControl(catalog.MoveStarts(0, catalog.Start{Partition: p.number, Offset: offset}))
 	c.submit(a, func() {
-		if u, err := c.world.catalog.Usage(p.number); err == nil && u.Start < offset && a.Index <= c.lastCommitted { // else it is damaged on this node
+		if u, err := c.world.catalog.Reader().Usage(p.number); err == nil && u.Start < offset && a.Index <= c.lastCommitted { // else it is damaged on this node
 			c.violated("client %d has removed the records before offset %d of partition %d, which starts at %d", c.id, offset, p.number, u.Start)
 		}
 	})
@@ -295,7 +295,7 @@ func (c *client) trim() {
 // changeTopics creates, extends or deletes a topic.
 func (c *client) changeTopics() {
 	change := catalog.Change{Op: catalog.Create, Partitions: uint32(1 + c.rng.IntN(3)), Settings: c.someSettings()}
-	existing := slices.DeleteFunc(listTopics(c.world.catalog), func(t catalog.Topic) bool {
+	existing := slices.DeleteFunc(listTopics(c.world.catalog.Reader()), func(t catalog.Topic) bool {
 		return t.Name == offsetsTopic || t.Name == tableTopic || t.Name == OutputTopic
 	})
 	var topic catalog.Topic
@@ -330,7 +330,7 @@ func (c *client) willDrop(topic catalog.Topic) {
 func (c *client) changed(change catalog.Change, err error) {
 	c.note("client %d: %v: %v", c.id, change, err)
 	c.stats.TopicChanges++
-	_, exists := c.world.catalog.Lookup(change.Name)
+	_, exists := c.world.catalog.Reader().Lookup(change.Name)
 	switch {
 	case change.Op == catalog.Create && err != nil:
 		c.violated("client %d: create %s: %v", c.id, change.Name, err) // no other client uses this name
@@ -351,7 +351,7 @@ type extent struct {
 func (w *world) extents() map[*partition]extent {
 	extents := map[*partition]extent{}
 	for _, p := range w.live {
-		policy, start, _ := w.catalog.Policy(p.number)
+		policy, start, _ := w.catalog.Reader().Policy(p.number)
 		extents[p] = extent{start, policy}
 	}
 	return extents
@@ -364,7 +364,7 @@ const clockTolerance = 12 * time.Second
 // checkExpiry checks the records that an entry has removed for readers. before was true before the entry.
 func (w *world) checkExpiry(before map[*partition]extent) {
 	for p, old := range before {
-		_, start, exists := w.catalog.Policy(p.number)
+		_, start, exists := w.catalog.Reader().Policy(p.number)
 		if !exists {
 			continue
 		}
@@ -389,7 +389,7 @@ func (w *world) checkExpiry(before map[*partition]extent) {
 // has its key, or it is an old tombstone. A node that has copied the log may not have read yet that the record has expired.
 func (w *world) mayLack(r *record) bool {
 	p := r.partition
-	if _, start, exists := w.catalog.Policy(p.number); !exists || r.offset < max(start, p.expired) || r.aborted() || r.hole {
+	if _, start, exists := w.catalog.Reader().Policy(p.number); !exists || r.offset < max(start, p.expired) || r.aborted() || r.hole {
 		return true
 	}
 	return w.mayBeCompacted(r)
@@ -477,7 +477,7 @@ func (n *node) checkRead(p *partition, offset, next uint64, found []*record) {
 // checkTopics checks the topics and all records of a node.
 func (n *node) checkTopics() {
 	topics := n.core.Catalog()
-	if got, want := listTopics(topics), listTopics(n.world.catalog); !topics.Complete() || !slices.EqualFunc(got, want, func(a, b catalog.Topic) bool {
+	if got, want := listTopics(topics), listTopics(n.world.catalog.Reader()); !topics.Complete() || !slices.EqualFunc(got, want, func(a, b catalog.Topic) bool {
 		return a.Name == b.Name && slices.Equal(a.Partitions, b.Partitions)
 	}) {
 		n.violated("node %d has the topics %v, not %v", n.id, got, want)
@@ -485,7 +485,7 @@ func (n *node) checkTopics() {
 	n.checkObjects()
 	for _, p := range n.live {
 		got, err := topics.Usage(p.number)
-		want, _ := n.world.catalog.Usage(p.number)
+		want, _ := n.world.catalog.Reader().Usage(p.number)
 		if len(n.nodes) == 1 && n.stats.BitFlips > 0 {
 			got.Bytes = want.Bytes // the node does not know the length of a damaged entry
 		}

@@ -174,7 +174,7 @@ func (w *world) fenceAll(index uint64) {
 
 // beforeLateCommit returns the point before a commit that may have let the node compact older values away, or 0.
 func (n *node) beforeLateCommit() uint64 {
-	last, clean := uint64(0), max(n.base, n.catalog.Limits().Clean)
+	last, clean := uint64(0), max(n.base, n.catalog.Reader().Watermarks().Clean)
 	for _, r := range n.records {
 		if r.index <= n.base && r.partition.compacted && r.txn != nil && !r.txn.aborted && r.txn.ended > clean {
 			last = max(last, n.places[r.txn.ended-1].Offset)

@@ -135,9 +135,9 @@ func (w *world) endTasks() {
 // uploadNode implements upload.Node.
 type uploadNode struct{ *node }
 
-func (n uploadNode) Term() uint64              { return stateNode(n).Term() }
-func (n uploadNode) Catalog() *catalog.Catalog { return n.core.Catalog() }
-func (n uploadNode) DiskTight() bool           { return n.room != core.RoomForAll }
+func (n uploadNode) Term() uint64             { return stateNode(n).Term() }
+func (n uploadNode) Catalog() *catalog.Reader { return n.core.Catalog() }
+func (n uploadNode) DiskTight() bool          { return n.room != core.RoomForAll }
 
 func (n uploadNode) MayPruneBucket(context.Context) bool { return n.core.MayPruneBucket() }
 

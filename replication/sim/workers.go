@@ -120,7 +120,7 @@ func (k *worker) restart() {
 }
 
 func (k *worker) next() {
-	_, ready := k.catalog.Lookup(OutputTopic)
+	_, ready := k.catalog.Reader().Lookup(OutputTopic)
 	switch {
 	case k.gone || k.group.drained:
 		k.waiting = false

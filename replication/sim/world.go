@@ -237,7 +237,7 @@ func (w *world) noteNodes() {
 			w.note("node %d is down", n.id)
 			continue
 		}
-		w.note("node %d: %+v, log %+v to %+v, %+v, %+v", n.id, n.core.Status(), n.log.FirstPlace(), n.log.LastPlace(), n.core.Compacted(), n.core.Catalog().Limits())
+		w.note("node %d: %+v, log %+v to %+v, %+v, %+v", n.id, n.core.Status(), n.log.FirstPlace(), n.log.LastPlace(), *n.core.Watermarks(), n.core.Catalog().Watermarks())
 	}
 }
 
@@ -272,7 +272,7 @@ func (w *world) agreed() bool {
 		if n.damaged && !n.undamaged() {
 			return false // the damage must be repaired from another node
 		}
-		if n.core.Catalog().Next() <= p.Index {
+		if n.core.Catalog().Applied() < p.Index {
 			return false // the next tick reads the repaired entries
 		}
 		if n.outdated() {

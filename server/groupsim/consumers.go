@@ -100,10 +100,10 @@ func (g machine) CommitAs(now time.Time, h sim.Heartbeat, p sim.TopicPartition) 
 }
 
 // topics implements [groups.Topics] for a catalog and [sim.FixedTopic]. A pattern is a prefix.
-type topics struct{ *catalog.Catalog }
+type topics struct{ *catalog.Reader }
 
 func (c topics) Lookup(name string) (assignor.Topic, bool) {
-	if t, exists := c.Catalog.Lookup(name); exists {
+	if t, exists := c.Reader.Lookup(name); exists {
 		return assignor.Topic{ID: c.TopicID(t), Partitions: int32(len(t.Partitions))}, true
 	}
 	if name == sim.FixedTopic {

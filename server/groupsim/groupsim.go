@@ -26,7 +26,7 @@ type machine struct {
 func New(c sim.MachineConfig) sim.Groups {
 	memory := limit.NewQuota(1<<30, new(limit.Counter))
 	g := groups.New(groups.Config{Members: memory, Offsets: memory, Catalog: topics{c.Catalog}, Locks: locksOf(c)})
-	config := txn.Config{Memory: memory, Retention: time.Hour, Elected: c.Elected, Founding: c.Catalog.Founding, MayBegin: c.Catalog.MayBegin}
+	config := txn.Config{Memory: memory, Retention: time.Hour, Elected: c.Elected, Founding: c.Catalog.Producers().Founding, MayBegin: c.Catalog.Transactions().MayBegin}
 	m := machine{txn.New(g, config), topics{c.Catalog}}
 	for number, timeout := range sim.Timeouts {
 		m.setSession(number, timeout)

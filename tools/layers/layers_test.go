@@ -20,8 +20,9 @@ import (
 )
 
 const (
-	module    = "github.com/zue-log/zue/"
-	maxFields = 20
+	module     = "github.com/zue-log/zue/"
+	maxFields  = 20
+	maxMethods = 50
 )
 
 // readAllowed returns the patterns of imports.txt for each package, with paths that are relative to the repository.
@@ -128,7 +129,7 @@ func TestImportsOfClient(t *testing.T) {
 var largeStructs = []string{
 	"client.conn", "client.Producer", "client.Tail",
 	"api.Status",
-	"catalog.Catalog", "core.Append", "core.Config", "core.Core", "core.state", "core.Status", "cleaner.Cleaner",
+	"core.Append", "core.Config", "core.Core", "core.Status",
 	"replication.Node", "rebuild.Source", "sim.Stats", "sim.node",
 	"inspect.dirWalk", "storage.Log", "storage.Metrics", "storage.segment",
 }
@@ -145,6 +146,54 @@ func TestSizeOfStructs(t *testing.T) {
 			return true
 		})
 	})
+}
+
+// The count includes the methods of embedded types of the same package, because a reader of the code must know those too.
+func TestNumberOfMethods(t *testing.T) {
+	nameOf := func(e ast.Expr) string {
+		name, _, _ := strings.Cut(strings.TrimPrefix(types.ExprString(e), "*"), "[")
+		return name
+	}
+	for _, dir := range []string{"replication/catalog", "replication/internal/cleaner", "replication/watermark"} {
+		own, embedded := map[string]int{}, map[string][]string{}
+		eachFile(t, dir, func(_ string, f *ast.File, _ func(ast.Node) token.Position) {
+			for n := range ast.Preorder(f) {
+				switch n := n.(type) {
+				case *ast.FuncDecl:
+					if n.Recv != nil {
+						own[nameOf(n.Recv.List[0].Type)]++
+					}
+				case *ast.TypeSpec:
+					for _, e := range embeddedIn(n.Type) {
+						embedded[n.Name.Name] = append(embedded[n.Name.Name], nameOf(e))
+					}
+				}
+			}
+		})
+		var count func(name string) int
+		count = func(name string) int {
+			n := own[name]
+			for _, inner := range embedded[name] {
+				n += count(inner)
+			}
+			return n
+		}
+		for name := range own {
+			assert.LessOrEqual(t, count(name), maxMethods, "%s: %s has too many methods", dir, name)
+		}
+	}
+}
+
+// embeddedIn returns the embedded fields of a type, if it is a struct.
+func embeddedIn(typ ast.Expr) (embedded []ast.Expr) {
+	if s, ok := typ.(*ast.StructType); ok {
+		for _, field := range s.Fields.List {
+			if field.Names == nil {
+				embedded = append(embedded, field.Type)
+			}
+		}
+	}
+	return embedded
 }
 
 // An if begins only with the statement whose result it tests.

@@ -15,52 +15,29 @@ import (
 // crowded is the number of aborted ranges from which on the cleaner releases their segments at once.
 const crowded = catalog.MaxAborted / 4
 
-// purgeProgress says how far the log has no aborted batches.
-type purgeProgress struct {
-	index    uint64
-	replaced uint64 // number of calls of Replaced
-}
-
-// Purged returns an index up to which the log has no batch of an aborted or an open transaction. It is 0 after a start and after
-// [Cleaner.Replaced], and rises only while the catalog has aborted ranges.
-func (c *Cleaner) Purged() uint64 { return c.progress().index }
-
-func (c *Cleaner) progress() purgeProgress {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.purged
-}
-
-// advance records progress, unless entries were replaced after the work began.
-func (c *Cleaner) advance(p purgeProgress) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if p.replaced == c.purged.replaced {
-		c.purged, c.abortedTimer = p, timer{}
-	}
-}
-
 // purgeAborted removes the aborted batches from the segments up to index limit, oldest first.
-func (c *Cleaner) purgeAborted(limit uint64) error {
-	p, view := c.progress(), c.catalog.LogView()
-	for p.index < view.Decided {
-		next := view.AbortedAfter(p.index)
+func (r *rewriter) purgeAborted(limit uint64) error {
+	p, view := r.progress.snapshot().BeginPurge(), r.catalog.LogView()
+	for p.Index < view.Decided {
+		next := view.AbortedAfter(p.Index)
 		if next == 0 || next > view.Decided {
 			return nil
 		}
-		p.index = c.log.Origin().Index
-		if next > p.index {
-			s, sealed := c.log.SealedFrom(next)
+		p.Index = r.log.Origin().Index
+		if next > p.Index {
+			s, sealed := r.log.SealedFrom(next)
 			if !sealed || s.Last.Index > min(limit, view.Decided) {
 				return nil
 			}
-			if failed, err := c.tolerate(c.purgeSegment(s, view.Outcomes)); failed {
+			if failed, err := r.tolerate(r.purgeSegment(s, view.Outcomes)); failed {
 				return err
 			}
-			p.index = s.Last.Index
+			p.Index = s.Last.Index
 		}
-		p.index = min(p.index, view.Decided)
-		c.advance(p)
+		p.Index = min(p.Index, view.Decided)
+		if r.progress.advancePurge(p) {
+			r.deadlines.abortedTimer = timer{}
+		}
 	}
 	return nil
 }
@@ -69,29 +46,29 @@ func (c *Cleaner) purgeAborted(limit uint64) error {
 var errFound = errors.New("found")
 
 // purgeSegment rewrites a segment if it has an aborted batch.
-func (c *Cleaner) purgeSegment(s storage.Segment, outcomes catalog.Outcomes) error {
-	err := c.log.ReadBatches(s.Last.Index, func(_ uint64, row batch.Row, body []byte) error {
+func (r *rewriter) purgeSegment(s storage.Segment, outcomes catalog.Outcomes) error {
+	err := r.log.ReadBatches(s.Last.Index, func(_ uint64, row batch.Row, body []byte) error {
 		aborted, err := outcomes.Aborted(row.Partition, row.Offset, body)
 		if aborted {
 			return errFound
 		}
-		return cmp.Or(err, c.pace(len(body)))
+		return cmp.Or(err, r.pace(len(body)))
 	})
 	if !errors.Is(err, errFound) {
 		return err
 	}
-	return c.clean(s.Before.Index, s.Last.Index, outcomes.WithoutAborted)
+	return r.clean(s.Before.Index, s.Last.Index, outcomes.WithoutAborted)
 }
 
 // abortedDue returns the index up to which segments must be released because of their aborted batches, or 0.
-func (c *Cleaner) abortedDue() uint64 {
-	first := c.catalog.LogView().AbortedAfter(c.Purged())
+func (d *deadlines) abortedDue() uint64 {
+	first := d.catalog.LogView().AbortedAfter(d.progress.snapshot().Progress().Purged)
 	if first == 0 {
-		c.abortedTimer = timer{}
+		d.abortedTimer = timer{}
 		return 0
 	}
-	c.abortedTimer = c.keepRunning(c.abortedTimer, c.clock, c.anyRemoved())
-	if c.abortedTimer.isDue(c.clock) || c.catalog.AbortedRanges() >= crowded || c.urgent {
+	d.abortedTimer = d.keepRunning(d.abortedTimer, d.clock, d.anyRemoved())
+	if d.abortedTimer.isDue(d.clock) || d.catalog.Transactions().AbortedRanges() >= crowded || d.urgent {
 		return first
 	}
 	return 0

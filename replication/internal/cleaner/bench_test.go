@@ -38,7 +38,7 @@ func BenchmarkCompact(b *testing.B) {
 				n.settle()
 				n.mark(n.log.LastPlace().Index, 0)
 				require.NoError(b, n.log.Sync())
-				c := New(Options{Log: n.log, Catalog: n.catalog})
+				c := New(Options{Log: n.log, Catalog: n.catalog.Reader()})
 				before := cpuTime()
 				b.StartTimer()
 				require.NoError(b, c.Run())

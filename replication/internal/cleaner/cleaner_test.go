@@ -55,7 +55,7 @@ func TestBeginning(t *testing.T) {
 	n, _ := testNode(t)
 	n.fill(0, 100, 10)
 	n.allow(0)
-	c := New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes})
+	c := New(Options{Log: n.log, Catalog: n.catalog.Reader(), SegmentBytes: storage.MinSegmentBytes})
 	before := n.log.Metrics().Segments
 	require.NoError(t, c.Run())
 	require.Equal(t, before, n.log.Metrics().Segments)
@@ -78,50 +78,6 @@ func TestBeginning(t *testing.T) {
 	require.NoError(t, n.log.Close())
 }
 
-// TestTombstonesGo deletes all keys of a topic. In the end, nothing is left of them, although nothing more is appended.
-func TestTombstonesGo(t *testing.T) {
-	n, _ := testNode(t)
-	partition := n.change(catalog.Create, "t", 1, compact, catalog.SettingValue{Setting: catalog.DeleteRetentionMillis, Value: "1000"})[0]
-	n.fill(partition, 100, 500)
-	for i := range 50 {
-		p := part{partition: partition}
-		for k := range 10 {
-			p.records = append(p.records, storage.Record{Timestamp: 1, Key: fmt.Appendf(nil, "%d", i*10+k)})
-		}
-		n.append(storage.KindBatches, n.body(p))
-	}
-	n.fill(0, 20, 1)
-	o := Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes}
-	c := New(o)
-	count := func() (records int) {
-		for _, s := range n.log.Sealed() {
-			require.NoError(t, n.log.VisitRows(s.Last.Index, func(p uint32, _ uint64, _ int) {
-				if p == partition {
-					records++
-				}
-			}))
-		}
-		return records
-	}
-	n.allow(0)
-	require.NoError(t, c.Run())
-	compacted := c.Compacted().Index
-	require.Positive(t, compacted)
-	require.Equal(t, 50, count(), "batches with tombstones")
-	n.now += 10_000
-	n.mark(0, compacted)
-	require.NoError(t, c.Run())
-	require.Equal(t, 50, count(), "the limit is too young")
-	n.now += 10_000
-	n.mark(0, compacted)
-
-	c = New(o) // a restart: the first call compacts the log again
-	require.NoError(t, c.Run())
-	require.NoError(t, c.Run())
-	require.Zero(t, count())
-	require.NoError(t, n.log.Close())
-}
-
 // TestEnabled enables compaction for an existing topic, also in the middle of a compaction.
 func TestEnabled(t *testing.T) {
 	n, _ := testNode(t)
@@ -133,7 +89,7 @@ func TestEnabled(t *testing.T) {
 	}
 	n.allow(0)
 	var during func()
-	c := New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes, Pace: func(int) error {
+	c := New(Options{Log: n.log, Catalog: n.catalog.Reader(), SegmentBytes: storage.MinSegmentBytes, Pace: func(int) error {
 		if during != nil {
 			during()
 			during = nil
@@ -143,91 +99,11 @@ func TestEnabled(t *testing.T) {
 	during = func() { n.change(catalog.Alter, "two", 0, compact) }
 	require.NoError(t, c.Run())
 	require.Nil(t, during)
-	require.Less(t, c.Compacted().Since, n.catalog.Limits().CompactSince)
+	require.Less(t, c.Progress().Compacted.Epoch, n.catalog.Reader().Watermarks().Epoch)
 	require.NoError(t, c.Run())
-	require.Equal(t, n.catalog.Limits().CompactSince, c.Compacted().Since)
-	require.Positive(t, c.Compacted().Index)
+	require.Equal(t, n.catalog.Reader().Watermarks().Epoch, c.Progress().Compacted.Epoch)
+	require.Positive(t, c.Progress().Compacted.Index)
 	require.Less(t, n.sealedBytes(), int64(storage.MinSegmentBytes))
-	require.NoError(t, n.log.Close())
-}
-
-// TestReplaced compacts a part of the log again after Replaced.
-func TestReplaced(t *testing.T) {
-	n, _ := testNode(t)
-	partition := n.change(catalog.Create, "t", 1, compact)[0]
-	n.fill(partition, 100, 10)
-	n.allow(0)
-	c := New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes})
-	require.NoError(t, c.Run())
-	all := c.Compacted().Index
-	require.Greater(t, all, uint64(50))
-	c.Replaced(50)
-	require.EqualValues(t, 49, c.Compacted().Index)
-	n.now++
-	n.mark(0, 0)
-	require.NoError(t, c.Run())
-	require.Equal(t, all, c.Compacted().Index)
-	require.NoError(t, n.log.Close())
-}
-
-// TestOutdatedIndex restarts a node that has saved a smaller index than the one it had reported. The cluster relies on the
-// larger one, so the node cannot help others until it has compacted its log again, although little was appended.
-func TestOutdatedIndex(t *testing.T) {
-	n, _ := testNode(t)
-	partition := n.change(catalog.Create, "t", 1, compact)[0]
-	n.fill(partition, 1000, 10_000)
-	n.allow(0)
-	c := New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes})
-	require.NoError(t, c.Run())
-	reported := c.Compacted()
-	n.mark(0, reported.Index)
-	c = New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes, Compacted: Compacted{Index: reported.Index - 1, Since: reported.Since}})
-	require.NoError(t, c.Run())
-	require.Equal(t, reported, c.Compacted())
-	require.NoError(t, n.log.Close())
-}
-
-// TestCompactionIsRepeated compacts again after the disk was full, although nothing was appended since.
-func TestCompactionIsRepeated(t *testing.T) {
-	n, disk := testNode(t)
-	partition := n.change(catalog.Create, "t", 1, compact)[0]
-	n.fill(partition, 100, 10)
-	n.allow(0)
-	c := New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes})
-	disk.Inject(func(op vfs.Op, _ string) error {
-		if op == vfs.OpCreate || op == vfs.OpAllocate {
-			return syscall.ENOSPC
-		}
-		return nil
-	})
-	require.ErrorIs(t, c.Run(), syscall.ENOSPC)
-	disk.Inject(nil)
-	n.mark(0, 50)
-	for range retryRuns + 1 {
-		require.NoError(t, c.Run())
-	}
-	require.Greater(t, c.Compacted().Index, uint64(50))
-	require.NoError(t, n.log.Close())
-}
-
-// TestReplacedAndDeleted replaces a part of a log whose compacted topic is then deleted. There is nothing left to compact, so
-// the whole log counts as compacted.
-func TestReplacedAndDeleted(t *testing.T) {
-	n, _ := testNode(t)
-	compacted, other := n.change(catalog.Create, "t", 1, compact)[0], n.change(catalog.Create, "other", 1)[0]
-	n.fill(compacted, 50, 10)
-	n.fill(other, 100, 10)
-	n.allow(0)
-	c := New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes})
-	require.NoError(t, c.Run())
-	all := c.Compacted().Index
-	c.Replaced(10)
-	n.change(catalog.Delete, "t", 0)
-	n.mark(0, 0)
-	for range 3 {
-		require.NoError(t, c.Run())
-	}
-	require.Equal(t, all, c.Compacted().Index)
 	require.NoError(t, n.log.Close())
 }
 
@@ -246,9 +122,9 @@ func TestDamage(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, f.Close())
 
-	c := New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes})
+	c := New(Options{Log: n.log, Catalog: n.catalog.Reader(), SegmentBytes: storage.MinSegmentBytes})
 	require.ErrorIs(t, c.Run(), storage.ErrCorrupt)
-	require.Equal(t, s.Before.Index, c.Compacted().Index)
+	require.Equal(t, s.Before.Index, c.Progress().Compacted.Index)
 	require.Less(t, n.sealedBytes(), s.Bytes+3000)
 	require.NoError(t, n.log.Close())
 }
@@ -264,7 +140,7 @@ func TestUrgent(t *testing.T) {
 	n.append(storage.KindControl, catalog.EncodeStarts([]catalog.Start{{Partition: other, Offset: 500}}))
 	n.allow(0)
 	little := false
-	c := New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes, Free: func() (int64, bool) { return 1 << 30, little }})
+	c := New(Options{Log: n.log, Catalog: n.catalog.Reader(), SegmentBytes: storage.MinSegmentBytes, Free: func() (int64, bool) { return 1 << 30, little }})
 	require.NoError(t, c.Run())
 	_, dead := c.Usage()
 	require.Positive(t, dead)
@@ -316,7 +192,7 @@ func TestLessFreeThanASegment(t *testing.T) {
 	n.allow(0)
 	before := n.sealedBytes()
 	disk.free = storage.MinSegmentBytes / 2
-	c := New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes, Free: func() (int64, bool) { return disk.free, true }})
+	c := New(Options{Log: n.log, Catalog: n.catalog.Reader(), SegmentBytes: storage.MinSegmentBytes, Free: func() (int64, bool) { return disk.free, true }})
 	require.NoError(t, c.Run())
 	require.Less(t, n.sealedBytes(), before/2)
 	require.NoError(t, n.log.Close())
@@ -341,8 +217,8 @@ func TestUnreadableSegment(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, log.Commit(log.LastPlace().Index))
 
-	c := New(Options{Log: log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes})
+	c := New(Options{Log: log, Catalog: n.catalog.Reader(), SegmentBytes: storage.MinSegmentBytes})
 	require.ErrorIs(t, c.Run(), storage.ErrCorrupt)
-	require.Equal(t, s.Before.Index, c.Compacted().Index)
+	require.Equal(t, s.Before.Index, c.Progress().Compacted.Index)
 	require.NoError(t, log.Close())
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/internal/planted"
+	"github.com/zue-log/zue/storage"
 )
 
 // retention selects two limits of a policy. A negative value means no limit.
@@ -36,7 +37,10 @@ func ifUploads(p *catalog.Policy, limit int64) int64 {
 
 // expiry is what Expired or Leaving remembers between calls.
 type expiry struct {
+	log     *storage.Log
+	catalog *catalog.Reader
 	retention
+
 	settings uint64            // the settings that the rest follows from
 	old      map[int64]uint64  // by the limit of age: the entries up to this index were looked at
 	sizes    map[uint32]uint64 // by partition: Usage.Bytes when the limit of bytes was applied
@@ -49,15 +53,15 @@ type expiry struct {
 // until the catalog has it, so the result may get lost. Tiered records expire in whole objects.
 //
 // The result follows from the settings that the catalog has applied when Expired begins. It must not be proposed if
-// there are later ones: if catalog.SettingsIndex is then greater than catalog.AppliedSettings was before the call.
+// there are later ones: see catalog.MoveStarts.
 //
-// Errors: as of storage.Log.PartitionEnds and catalog.Catalog.Objects. The next call tries again.
+// Errors: as of storage.Log.PartitionEnds and catalog.ObjectReader.Live. The next call tries again.
 func (c *Cleaner) Expired(now int64) ([]catalog.Start, error) {
 	e := &c.expired
-	if err := c.expire(e, wholeRetention, now); err != nil {
+	if err := e.expire(now); err != nil {
 		return nil, err
 	}
-	all, err := c.catalog.AllObjects()
+	all, err := c.catalog.Objects().AllLive()
 	if err != nil {
 		return nil, err
 	}
@@ -77,7 +81,7 @@ func (c *Cleaner) Expired(now int64) ([]catalog.Start, error) {
 
 // Leaving is like [Cleaner.Expired] for the local retention. The records before each start may move to the bucket.
 func (c *Cleaner) Leaving(now int64) ([]catalog.Start, error) {
-	if err := c.expire(&c.leaving, localRetention, now); err != nil {
+	if err := c.leaving.expire(now); err != nil {
 		return nil, err
 	}
 	return c.leaving.after(func(partition uint32) (uint64, bool) {
@@ -86,24 +90,25 @@ func (c *Cleaner) Leaving(now int64) ([]catalog.Start, error) {
 	}), nil
 }
 
-// expire adds the starts to e that follow from a retention.
-func (c *Cleaner) expire(e *expiry, r retention, now int64) error {
-	if settings := c.catalog.AppliedSettings(); e.starts == nil || e.settings != settings {
-		*e = expiry{r, settings, map[int64]uint64{}, map[uint32]uint64{}, map[uint32]uint64{}, map[uint32]int64{}}
+// expire adds the starts that follow from the retention.
+func (e *expiry) expire(now int64) error {
+	if settings := e.catalog.AppliedSettings(); e.starts == nil || e.settings != settings {
+		e.settings = settings
+		e.old, e.sizes, e.starts, e.imported = map[int64]uint64{}, map[uint32]uint64{}, map[uint32]uint64{}, map[uint32]int64{}
 	}
-	expired := c.expiredEntries(e, now)
+	expired := e.expiredEntries(now)
 	for _, entries := range slices.SortedFunc(maps.Keys(expired), compareSpans) { // in a fixed order, for the simulator
-		if err := c.expireOld(e, entries, expired[entries]); err != nil {
+		if err := e.expireOld(entries, expired[entries]); err != nil {
 			return err
 		}
 	}
-	for _, partition := range c.catalog.Oversized(e.bytes) {
-		if err := c.expireOversized(e, partition); err != nil {
+	for _, partition := range e.catalog.Oversized(e.bytes) {
+		if err := e.expireOversized(partition); err != nil {
 			return err
 		}
 	}
-	maps.DeleteFunc(e.sizes, func(partition uint32, _ uint64) bool { return c.unknown(partition) })
-	return c.expireImported(e, now)
+	maps.DeleteFunc(e.sizes, func(partition uint32, _ uint64) bool { return isDeleted(e.catalog, partition) })
+	return e.expireImported(now)
 }
 
 // after returns the starts that are greater than the present ones, in the order of their partitions. It forgets the others.
@@ -121,15 +126,15 @@ func (e *expiry) after(present func(partition uint32) (start uint64, exists bool
 
 // expiredEntries returns the entries that have expired since the last call, and for which limits of age. Each topic may
 // have another value, but the catalog knows at most 1,000 times, so values share their entries.
-func (c *Cleaner) expiredEntries(e *expiry, now int64) map[span][]int64 {
+func (e *expiry) expiredEntries(now int64) map[span][]int64 {
 	expired, old := map[span][]int64{}, map[int64]uint64{}
-	for _, p := range c.catalog.Policies() {
+	for _, p := range e.catalog.Policies() {
 		age := e.millis(&p)
 		if age < 0 {
 			continue
 		}
 		old[age] = e.old[age]
-		if entries := (span{old[age], c.catalog.OlderThan(now, age)}); entries.last > entries.before {
+		if entries := (span{old[age], e.catalog.Clock().OlderThan(now, age)}); entries.last > entries.before {
 			expired[entries] = append(expired[entries], age)
 		}
 	}
@@ -138,14 +143,14 @@ func (c *Cleaner) expiredEntries(e *expiry, now int64) map[span][]int64 {
 }
 
 // expireOld finds the new starts of the partitions whose limit is one of ages, for which these entries have expired.
-func (c *Cleaner) expireOld(e *expiry, entries span, ages []int64) error {
+func (e *expiry) expireOld(entries span, ages []int64) error {
 	slices.Sort(ages)
 	wanted := func(partition uint32) bool {
-		p, _, exists := c.catalog.Policy(partition)
+		p, _, exists := e.catalog.Policy(partition)
 		_, found := slices.BinarySearch(ages, e.millis(&p))
 		return exists && found
 	}
-	err := c.log.PartitionEnds(entries.before, entries.last, wanted, func(partition uint32, end uint64) {
+	err := e.log.PartitionEnds(entries.before, entries.last, wanted, func(partition uint32, end uint64) {
 		e.starts[partition] = max(e.starts[partition], end)
 	})
 	if err != nil {
@@ -158,9 +163,9 @@ func (c *Cleaner) expireOld(e *expiry, entries span, ages []int64) error {
 }
 
 // expireOversized finds the new start of a partition that may have more bytes than its limit.
-func (c *Cleaner) expireOversized(e *expiry, partition uint32) error {
-	p, _, exists := c.catalog.Policy(partition)
-	u, err := c.catalog.Usage(partition)
+func (e *expiry) expireOversized(partition uint32) error {
+	p, _, exists := e.catalog.Policy(partition)
+	u, err := e.catalog.Usage(partition)
 	limit := e.bytes(&p)
 	if err != nil || !exists || limit < 0 {
 		return nil // it was just deleted, or its settings were changed
@@ -169,7 +174,7 @@ func (c *Cleaner) expireOversized(e *expiry, partition uint32) error {
 	if last, ok := e.sizes[partition]; ok && u.Bytes-last <= uint64(limit/32) {
 		return nil
 	}
-	start, err := c.startForSize(partition, u, limit)
+	start, err := e.startForSize(partition, u, limit)
 	if err == nil {
 		e.starts[partition] = max(e.starts[partition], start)
 		e.sizes[partition] = u.Bytes
@@ -178,22 +183,22 @@ func (c *Cleaner) expireOversized(e *expiry, partition uint32) error {
 }
 
 // startForSize is like storage.Log.StartForSize, and also counts the objects of a partition.
-func (c *Cleaner) startForSize(partition uint32, u catalog.Usage, bytes int64) (uint64, error) {
-	start, err := c.log.StartForSize(partition, u.End, bytes)
+func (e *expiry) startForSize(partition uint32, u catalog.Usage, bytes int64) (uint64, error) {
+	start, err := e.log.StartForSize(partition, u.End, bytes)
 	if err != nil {
 		return 0, err
 	}
-	objects, err := c.catalog.Objects(partition) // after the search, so that it has all batches that the log lacked
+	objects, err := e.catalog.Objects().Live(partition) // after the search, so that it has all batches that the log lacked
 	if planted.Bug("retention ignores objects") {
 		objects = nil
 	}
 	if len(objects) == 0 {
 		return start, err
 	}
-	if before, err := c.log.StartForSize(partition, start, 1); err != nil || objects.End() <= before && before < start {
+	if before, err := e.log.StartForSize(partition, start, 1); err != nil || objects.End() <= before && before < start {
 		return start, err // the log has enough
 	}
-	local, err := c.log.PartitionBytes(partition, objects.End(), u.End)
+	local, err := e.log.PartitionBytes(partition, objects.End(), u.End)
 	start, bytes = min(objects.End(), u.End), bytes-local
 	for i := len(objects) - 1; i >= 0 && bytes > 0; i-- {
 		if objects[i].First < u.End { // otherwise it is newer than u

@@ -3,6 +3,7 @@ package cleaner
 import (
 	"math"
 
+	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -14,12 +15,12 @@ const manySegments = rowsPerRun / leastRows
 
 // inputs has all that decides what a run does, except for the time and the contents of old segments.
 type inputs struct {
-	last, committed, sealed, applied, keep, replaced uint64 // indexes
-	repaired                                         uint64
-	segments                                         int
-	bytes                                            int64
-	compacted                                        Compacted
-	urgent                                           bool
+	last, committed, sealed, applied, keep uint64 // indexes
+	repaired                               uint64
+	segments                               int
+	bytes                                  int64
+	progress                               watermark.Tracker
+	urgent                                 bool
 }
 
 // idle is what a complete run leaves for the next runs.
@@ -33,24 +34,20 @@ type idle struct {
 func (c *Cleaner) inputs() inputs {
 	m := c.log.Metrics()
 	sealed, _ := c.log.SealedBefore(math.MaxUint64)
-	in := inputs{last: m.LastIndex, committed: m.CommittedIndex, sealed: sealed.Last.Index, applied: c.catalog.Applied(),
-		keep: c.log.State().Keep, repaired: m.Repaired, segments: m.Segments, bytes: m.EntryBytes, urgent: c.urgent}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	in.replaced, in.compacted = c.replaced, c.compacted
-	return in
+	return inputs{last: m.LastIndex, committed: m.CommittedIndex, sealed: sealed.Last.Index, applied: c.catalog.Applied(),
+		keep: c.log.State().Keep, repaired: m.Repaired, segments: m.Segments, bytes: m.EntryBytes, urgent: c.urgent, progress: *c.progress.snapshot()}
 }
 
 // runUnlessIdle is like run, but does less in a large, idle log.
 func (c *Cleaner) runUnlessIdle() error {
-	if len(c.known) <= manySegments {
+	if len(c.inventory.known) <= manySegments {
 		c.idle = idle{}
 		return c.run()
 	}
 	now := c.inputs()
 	same := now == c.idle.inputs
-	if same && c.clock < c.idle.until {
-		if changed, err := c.continuePass(); !changed || err != nil {
+	if same && c.deadlines.clock < c.idle.until {
+		if changed, err := c.inventory.continuePass(c.idle.open); !changed || err != nil {
 			return err
 		}
 	}
@@ -66,19 +63,19 @@ func (c *Cleaner) runUnlessIdle() error {
 
 // hasWork reports whether the last run has left something that the next one must try again, or watch.
 func (c *Cleaner) hasWork() bool {
-	behind := c.Compacted().Index < c.catalog.Limits().Highest
-	return c.problem != nil || c.current != nil || c.forced > 0 || c.held != 0 || behind || c.Needs().Wanted > 0
+	behind := c.catalog.Watermarks().RequiredCompaction(c.progress.compacted()) > 0
+	return c.problem != nil || c.compactor.current != nil || c.rewriter.forced > 0 || c.compactor.waitingTombstone != 0 || behind || c.Needs().Wanted > 0
 }
 
 // nextWork returns the earliest time at which a timer is due, or a segment is stale.
 func (c *Cleaner) nextWork() int64 {
-	first := earliest(timer{running: true, due: math.MaxInt64}, earliest(c.tombstones, c.full))
-	first = earliest(first, c.abortedTimer)
-	for _, t := range c.timers {
+	first := earliest(timer{running: true, due: math.MaxInt64}, earliest(c.deadlines.tombstones, c.deadlines.full))
+	first = earliest(first, c.deadlines.abortedTimer)
+	for _, t := range c.deadlines.timers {
 		first = earliest(first, earliest(t.pending(), t.release))
 	}
-	for entries, at := range c.known {
-		if t := c.timers[entries.before]; t != nil && at.bound > 0 {
+	for entries, at := range c.inventory.known {
+		if t := c.deadlines.timers[entries.before]; t != nil && at.bound > 0 {
 			first.due = min(first.due, t.looked+at.bound/looksPerBound)
 		}
 	}
@@ -86,30 +83,30 @@ func (c *Cleaner) nextWork() int64 {
 }
 
 // continuePass does the part of look that belongs to its pass. It stops at a segment that may need work, and then reports true.
-func (c *Cleaner) continuePass() (changed bool, err error) {
-	if c.counts == nil {
-		c.next = 0
-		c.beginPass()
+func (v *inventory) continuePass(open []storage.Segment) (changed bool, err error) {
+	if v.sizes.counts == nil {
+		v.next = 0
+		v.sizes.beginPass()
 	}
-	wake := c.wake
+	wake := v.deadlines.wake
 	for rows := 0; rows < rowsPerRun; {
-		s, ok := c.log.SealedFrom(c.next + 1)
+		s, ok := v.log.SealedFrom(v.next + 1)
 		if !ok {
-			err := c.lookAtOpen(c.idle.open, true)
-			return c.problem != nil, err
+			err := v.lookAtOpen(open, true)
+			return v.problem != nil, err
 		}
-		t := c.timersOf(&s)
+		t := v.deadlines.timersOf(&s)
 		pending, release := t.pending(), t.release
-		at, err := c.content(&s, true, true)
+		at, err := v.content(&s, true, true)
 		if err != nil {
 			return false, err
 		}
-		old := c.known[spanOf(&s)]
-		c.known[spanOf(&s)], c.next = at, s.Last.Index
-		if at != old || t.pending() != pending || t.release != release || c.wake != wake || c.problem != nil {
+		old := v.known[spanOf(&s)]
+		v.known[spanOf(&s)], v.next = at, s.Last.Index
+		if at != old || t.pending() != pending || t.release != release || v.deadlines.wake != wake || v.problem != nil {
 			return true, nil
 		}
 		rows += max(at.batches, leastRows)
 	}
-	return false, c.lookAtOpen(c.idle.open, false)
+	return false, v.lookAtOpen(open, false)
 }

@@ -39,13 +39,13 @@ func TestIdleLargeLog(t *testing.T) {
 	require.Less(t, allocated(d.c.Run), allocated(d.c.run)/2)
 
 	// The first runs after the trim do not reach the secret's segment.
-	for d.c.counts != nil {
+	for d.c.sizes.counts != nil {
 		require.NoError(t, d.c.Run())
 	}
 	d.trim(partition, 1)
 	require.NoError(t, d.pass(time.Minute))
-	require.Greater(t, d.c.idle.until, d.c.clock)
-	require.Equal(t, uint64(1), (*d.c.sizes.Load())[partition].Start)
+	require.Greater(t, d.c.idle.until, d.c.deadlines.clock)
+	require.Equal(t, uint64(1), (*d.c.sizes.measured.Load())[partition].Start)
 	require.True(t, d.has(secret))
 	require.NoError(t, d.pass(day-time.Hour))
 	require.False(t, d.has(secret))

@@ -47,26 +47,26 @@ func importedExpired(o *catalog.Object, p *catalog.Policy, now, age int64) bool 
 }
 
 // expireImported finds the new starts of partitions whose imported records in the log are too old.
-func (c *Cleaner) expireImported(e *expiry, now int64) error {
+func (e *expiry) expireImported(now int64) error {
 	if planted.Bug("timestamps ignored") {
 		return nil
 	}
-	maps.DeleteFunc(e.imported, func(number uint32, _ int64) bool { return c.unknown(number) })
-	for _, number := range c.catalog.Imported() {
+	maps.DeleteFunc(e.imported, func(number uint32, _ int64) bool { return isDeleted(e.catalog, number) })
+	for _, number := range e.catalog.Imported() {
 		if now < e.imported[number] {
 			continue
 		}
-		p, _, _ := c.catalog.Policy(number)
+		p, _, _ := e.catalog.Policy(number)
 		age := e.millis(&p)
-		u, err := c.catalog.Usage(number)
+		u, err := e.catalog.Usage(number)
 		if age < 0 || err != nil {
 			continue
 		}
-		local := c.stored(number, u)
+		local := localUsage(e.catalog, number, u)
 		if e.whole && local.Start > u.Start { // the objects expire first
 			continue
 		}
-		start, rest, err := c.startForImported(number, local, &p, now-age)
+		start, rest, err := e.startForImported(number, local, &p, now-age)
 		if err != nil {
 			return err
 		}
@@ -80,8 +80,8 @@ func (c *Cleaner) expireImported(e *expiry, now int64) error {
 
 // startForImported returns the offset after the first imported batches of a partition whose timestamps are less than oldest. u has
 // the local records. rest reports that imported batches remain. A batch without a timestamp expires only with a later one.
-func (c *Cleaner) startForImported(number uint32, u catalog.Usage, p *catalog.Policy, oldest int64) (start uint64, rest bool, err error) {
-	reader, end := partition.Reader{Log: c.log, Catalog: c.catalog}, u.End
+func (e *expiry) startForImported(number uint32, u catalog.Usage, p *catalog.Policy, oldest int64) (start uint64, rest bool, err error) {
+	reader, end := partition.Reader{Log: e.log, Catalog: e.catalog}, u.End
 	if !p.Importing {
 		if end, err = reader.OffsetAt(number, p.ImportEnd, u.Start, u.End); err != nil {
 			return 0, false, err
@@ -90,7 +90,7 @@ func (c *Cleaner) startForImported(number uint32, u catalog.Usage, p *catalog.Po
 	if planted.Bug("import end ignored") {
 		end = u.End
 	}
-	young, found, err := c.log.FindTimeInPartition(number, u.Start, oldest)
+	young, found, err := e.log.FindTimeInPartition(number, u.Start, oldest)
 	if err != nil {
 		return 0, false, err
 	}
@@ -98,15 +98,15 @@ func (c *Cleaner) startForImported(number uint32, u catalog.Usage, p *catalog.Po
 	if found {
 		start = min(young, end)
 	}
-	start, err = c.endOfStamped(number, u.Start, start)
+	start, err = e.endOfStamped(number, u.Start, start)
 	return start, start < end, err
 }
 
 // endOfStamped returns the offset after a partition's last batch with a timestamp, from offset low to high, or else low.
-func (c *Cleaner) endOfStamped(number uint32, low, high uint64) (uint64, error) {
+func (e *expiry) endOfStamped(number uint32, low, high uint64) (uint64, error) {
 	end := high
 	for probe := high - 1; low < high; probe = low + (high-low)/2 { // mostly, the last batch has one
-		stamped, err := c.hasStamped(number, probe, end)
+		stamped, err := e.hasStamped(number, probe, end)
 		switch {
 		case err != nil:
 			return 0, err
@@ -120,13 +120,13 @@ func (c *Cleaner) endOfStamped(number uint32, low, high uint64) (uint64, error) 
 }
 
 // hasStamped reports whether a partition is known to have a batch with a timestamp between two offsets.
-func (c *Cleaner) hasStamped(number uint32, from, end uint64) (bool, error) {
-	at, found, err := c.log.FindTimeInPartition(number, from, 0)
+func (e *expiry) hasStamped(number uint32, from, end uint64) (bool, error) {
+	at, found, err := e.log.FindTimeInPartition(number, from, 0)
 	if err != nil || !found || at >= end {
 		return false, err
 	}
 	// The search also finds a damaged batch, which may have no timestamp, so only the batch itself is proof.
-	batches, lease, err := c.log.ReadPartition(nil, number, at, at+1, storage.Limit{})
+	batches, lease, err := e.log.ReadPartition(nil, number, at, at+1, storage.Limit{})
 	defer lease.Release()
 	if storage.DamageIn(err) != nil {
 		return false, nil // an error would stop the retention of all other partitions, too

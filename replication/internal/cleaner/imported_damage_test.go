@@ -68,7 +68,7 @@ func TestExpiryOfImportedBatchThatWasIndexedWithDamage(t *testing.T) {
 			if test.repaired {
 				require.NoError(t, n.log.Repair(first, []storage.Entry{entry}))
 			}
-			c := New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes})
+			c := New(Options{Log: n.log, Catalog: n.catalog.Reader(), SegmentBytes: storage.MinSegmentBytes})
 			require.Equal(t, test.expired, expiredBatches(n.startOf(c.Expired(n.now))))
 		})
 	}

@@ -27,7 +27,7 @@ func importingNode(t *testing.T, first uint64, stamps []int64, settings ...catal
 	for i, stamp := range stamps {
 		n.appendAt(first+10*uint64(i), stamp)
 	}
-	return n, New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes})
+	return n, New(Options{Log: n.log, Catalog: n.catalog.Reader(), SegmentBytes: storage.MinSegmentBytes})
 }
 
 func (n *node) changeImport(ch catalog.Change) {
@@ -95,7 +95,7 @@ func TestTombstonesWaitForTheImport(t *testing.T) {
 	keptAfter := func(millis int64) bool {
 		for range 3 { // compact, raise the limit for tombstones, and remove them
 			n.fill(0, 20, 1)
-			n.allow(c.Compacted().Index)
+			n.allow(c.Progress().Compacted.Index)
 			require.NoError(t, c.Run())
 			n.now += millis / 3
 		}
@@ -115,9 +115,9 @@ func TestImportedObjectsExpireByTimestamp(t *testing.T) {
 		if stamp == oldStamp {
 			require.EqualValues(t, 11, n.startOf(c.Leaving(n.now)), "the local retention does not wait")
 		}
-		body, err := n.catalog.EncodeObject(&catalog.Object{Index: 2, Tiered: repository.Tiered{
+		body, err := n.catalog.Encode(catalog.RecordObject(catalog.Object{Index: 2, Tiered: repository.Tiered{
 			TieredID: repository.TieredID{Partition: 1}, Reach: repository.Reach{End: 1, GlobalEnd: 1, MaxTime: stamp}, Size: 100, Blocks: 1,
-		}})
+		}}), catalog.Leader{})
 		require.NoError(t, err)
 		n.append(storage.KindControl, body)
 		require.Zero(t, n.startOf(c.Expired(n.now)))
@@ -140,7 +140,7 @@ func TestEmptyBatchesAreCleaned(t *testing.T) {
 	first, _, found, err := n.log.Locate(1, 0)
 	require.NoError(t, err)
 	require.True(t, !found || first > 0)
-	u, err := n.catalog.Usage(1)
+	u, err := n.catalog.Reader().Usage(1)
 	require.NoError(t, err)
 	require.EqualValues(t, 991, u.End)
 }
@@ -148,7 +148,7 @@ func TestEmptyBatchesAreCleaned(t *testing.T) {
 func TestSizeAfterALargeGap(t *testing.T) {
 	n, c := importingNode(t, 1e12, []int64{oldStamp, oldStamp})
 	n.append(storage.KindControl, catalog.EncodeStarts([]catalog.Start{{Partition: 1, Offset: 1e12}}))
-	u, err := n.catalog.Usage(1)
+	u, err := n.catalog.Reader().Usage(1)
 	require.NoError(t, err)
 	require.Equal(t, u.Bytes, c.Size(1, u))
 	u.Start = u.End

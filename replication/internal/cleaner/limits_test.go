@@ -19,7 +19,7 @@ import (
 
 // smallCleaner returns a cleaner with the least memory.
 func (n *node) smallCleaner(pace func(int) error, reserved ...string) *Cleaner {
-	return New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes, CompactionMemory: 1, Pace: pace, ReservedTopics: reserved})
+	return New(Options{Log: n.log, Catalog: n.catalog.Reader(), SegmentBytes: storage.MinSegmentBytes, CompactionMemory: 1, Pace: pace, ReservedTopics: reserved})
 }
 
 // keys returns how many records of each key a partition has in the sealed segments.
@@ -78,7 +78,7 @@ func TestHugeEntry(t *testing.T) {
 	n.allow(0)
 	c := n.smallCleaner(nil)
 	require.NoError(t, c.Run())
-	require.Greater(t, c.Compacted().Index, huge)
+	require.Greater(t, c.Progress().Compacted.Index, huge)
 	for _, partition := range partitions {
 		found := n.keys(partition)
 		require.Len(t, found, keys)
@@ -101,7 +101,7 @@ func TestLongKeys(t *testing.T) {
 	n.allow(0)
 	c := n.smallCleaner(nil)
 	require.NoError(t, c.Run())
-	require.GreaterOrEqual(t, c.Compacted().Index, last)
+	require.GreaterOrEqual(t, c.Progress().Compacted.Index, last)
 	found := n.keys(partition)
 	require.Equal(t, []int{3, 1, 1, 1}, []int{len(found), found[long+"0"], found[long+"1"], found[long+"2"]})
 	require.NoError(t, n.log.Close())
@@ -149,7 +149,7 @@ func TestLongCompactionPauses(t *testing.T) {
 				return nil
 			}, test.reserved...)
 			require.ErrorIs(t, c.Run(), errPaced)
-			require.Zero(t, c.Compacted().Index, "the compaction has not ended")
+			require.Zero(t, c.Progress().Compacted.Index, "the compaction has not ended")
 			require.NoError(t, n.log.Close())
 		})
 	}
@@ -203,13 +203,13 @@ func TestEntryCannotGrow(t *testing.T) {
 		for range 3 {
 			n.now++
 			n.fill(0, 50, 1)
-			n.allow(c.Compacted().Index)
+			n.allow(c.Progress().Compacted.Index)
 			c.o.Free = func() (int64, bool) { return 1 << 30, true } // so that little is worth a compaction
 			require.NoError(t, c.Run())
 		}
 	}
 	settle()
-	require.Greater(t, n.catalog.Limits().Tombstones, large)
+	require.Greater(t, n.catalog.Reader().Watermarks().Tombstones, large)
 
 	n.put(grows, "a 3", []byte("new"))
 	deleted := n.put(stays, "b 3", nil)
@@ -218,7 +218,7 @@ func TestEntryCannotGrow(t *testing.T) {
 		require.Equal(t, 1, n.keys(grows)["a 3"])
 		require.Equal(t, 2, n.keys(stays)["b 3"], "the record and its tombstone")
 		require.Len(t, n.keys(stays), 7)
-		require.Equal(t, deleted-1, c.Compacted().Index, "below the cluster's limit, a node refuses requests to copy its log")
+		require.Equal(t, deleted-1, c.Progress().Compacted.Index, "below the cluster's limit, a node refuses requests to copy its log")
 		c = n.smallCleaner(nil) // as on a node that has copied the log
 	}
 
@@ -245,7 +245,7 @@ func TestManyRetentions(t *testing.T) {
 	}
 	n.allow(0)
 	c := n.smallCleaner(nil)
-	require.Len(t, c.expiredEntries(&expiry{retention: wholeRetention}, n.now+1150), 1)
+	require.Len(t, c.expired.expiredEntries(n.now+1150), 1)
 	starts, err := c.Expired(n.now + 1150)
 	require.NoError(t, err)
 	require.Equal(t, want, starts)
@@ -257,18 +257,4 @@ func TestManyRetentions(t *testing.T) {
 	require.NoError(t, err)
 	require.Zero(t, len(c.expired.old)+len(c.expired.sizes)+len(c.expired.starts), "state of deleted topics")
 	require.NoError(t, n.log.Close())
-}
-
-// TestRaisedLag raises min.compaction.lag.ms when the cluster has compacted a topic. A node that copies the log afterwards must
-// still reach the limit for tombstones. Otherwise no node could copy from it.
-func TestRaisedLag(t *testing.T) {
-	n, partition, _, tombstone := deletedKey(t)
-	n.put(partition, "young", []byte("1"))
-	n.put(partition, "young", []byte("2"))
-	n.change(catalog.Alter, "t", 0, catalog.SettingValue{Setting: catalog.MinCompactionLagMillis, Value: fmt.Sprint(1 << 40)})
-	n.allow(tombstone)
-	c := n.smallCleaner(nil)
-	require.NoError(t, c.Run())
-	require.GreaterOrEqual(t, c.Compacted().Index, tombstone)
-	require.Equal(t, 2, n.keys(partition)["young"])
 }

@@ -62,7 +62,7 @@ func newModel(t *testing.T, seed uint64) *model {
 
 // restart starts a new cleaner.
 func (m *model) restart() {
-	m.o.Log, m.o.Catalog = m.log, m.catalog
+	m.o.Log, m.o.Catalog = m.log, m.catalog.Reader()
 	m.cleaner = New(m.o)
 }
 
@@ -142,7 +142,7 @@ func (m *model) check() {
 	m.t.Helper()
 	found := m.read()
 	for partition, all := range m.records {
-		p, start, exists := m.catalog.Policy(partition)
+		p, start, exists := m.catalog.Reader().Policy(partition)
 		if !exists {
 			continue
 		}
@@ -170,14 +170,14 @@ func (m *model) checkCompacted(partition uint32, all, got []appended) {
 			last[string(r.Key)] = r
 		}
 	}
-	compacted := m.cleaner.Compacted()
+	compacted := m.cleaner.Progress().Compacted
 	for _, r := range got {
 		if r.Key == nil {
 			without--
 			continue
 		}
 		seen[string(r.Key)] = r
-		if r.index <= compacted.Index && compacted.Since == m.catalog.Limits().CompactSince {
+		if r.index <= compacted.Index && compacted.Epoch == m.catalog.Reader().Watermarks().Epoch {
 			if once[string(r.Key)] {
 				m.t.Fatalf("partition %d has several records of %s up to %d", partition, r.Key, compacted.Index)
 			}
@@ -275,7 +275,7 @@ func TestCompactRounds(t *testing.T) {
 		m.settle()
 		m.mark(m.catalog.Keep()-1, 0)
 		sealed := m.log.Sealed()
-		for m.cleaner.Compacted().Index < sealed[len(sealed)-1].Last.Index-50 {
+		for m.cleaner.Progress().Compacted.Index < sealed[len(sealed)-1].Last.Index-50 {
 			if err := m.cleaner.Run(); err != nil {
 				require.ErrorIs(t, err, errPaced)
 			}
@@ -309,7 +309,7 @@ func TestModel(t *testing.T) {
 				case n < 70:
 					m.now += m.rng.Int64N(40)
 					tombstones := uint64(0)
-					if c := m.cleaner.Compacted(); c.Since == m.catalog.Limits().CompactSince {
+					if c := m.cleaner.Progress().Compacted; c.Epoch == m.catalog.Reader().Watermarks().Epoch {
 						tombstones = c.Index
 						m.allowed = max(m.allowed, tombstones)
 					}

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/executor"
@@ -54,7 +55,7 @@ func (n *node) openUpTo(committed uint64) {
 	}
 	require.NoError(n.t, n.log.Commit(min(last, committed)))
 	n.catalog.Commit(min(last, committed))
-	require.True(n.t, n.catalog.Complete())
+	require.True(n.t, n.catalog.Reader().Complete())
 }
 
 // append appends an entry and commits it.
@@ -77,7 +78,7 @@ func (n *node) change(op catalog.Op, name string, partitions uint32, settings ..
 	if body != nil { // otherwise nothing changes
 		n.append(storage.KindControl, body)
 	}
-	topic, _ := n.catalog.Lookup(name)
+	topic, _ := n.catalog.Reader().Lookup(name)
 	return topic.Partitions
 }
 
@@ -95,9 +96,8 @@ func (n *node) checkpoint() {
 // mark appends a mark. The log may be cleaned up to index clean, and tombstones up to index tombstones may go.
 func (n *node) mark(clean, tombstones uint64) {
 	n.t.Helper()
-	since := n.catalog.Limits().CompactSince
-	l := catalog.Limits{Now: n.now, Time: n.now, Clean: clean, Tombstones: tombstones, CompactSince: since}
-	n.append(storage.KindControl, catalog.EncodeMark(l))
+	grant := watermark.Grant{Clean: clean, Tombstones: tombstones, Epoch: n.catalog.Reader().Watermarks().Epoch}
+	n.append(storage.KindControl, catalog.ClockEntry{Earliest: n.now, Latest: n.now, Grant: grant}.Encode())
 }
 
 // part is a batch of a partition.

@@ -35,22 +35,16 @@ type usage struct{ keys, expanded int64 }
 // pause does the work that must not wait for the end of a long compaction, if it is time for that. The segments keep their
 // bounds, but the oldest ones may go.
 func (r *round) pause() error {
-	c := r.cleaner
-	if r.quotas != nil || c.work-c.paused < pauseSegments*c.o.SegmentBytes {
+	c := r.compactor
+	if r.quotas != nil || c.work-c.workAtPause < pauseSegments*c.o.SegmentBytes {
 		return nil
 	}
-	defer func() { c.paused = c.work }()
+	defer func() { c.workAtPause = c.work }()
 	limit := c.limit()
-	if err := c.prepare(limit); err != nil {
+	if err := c.otherWork(limit); err != nil {
 		return err
 	}
-	if err := c.rewrite(limit, 0); err != nil {
-		return err
-	}
-	if err := c.purgeAborted(limit); err != nil {
-		return err
-	}
-	segments, err := c.segments(limit)
+	segments, err := c.inventory.segments(limit)
 	if err != nil {
 		return err
 	}
@@ -60,13 +54,13 @@ func (r *round) pause() error {
 			size += segments[i].Bytes
 		}
 	}
-	if c.work-c.quickened < quickFactor*size {
+	if c.work-c.workAtQuickRound < quickFactor*size {
 		return nil
 	}
-	defer func() { c.quickened = c.work }()
+	defer func() { c.workAtQuickRound = c.work }()
 	r.obsolete = obsolete{} // the quick round needs the memory
 	quick := round{
-		compaction: newCompaction(limit, c.Compacted().Index), cleaner: c,
+		compaction: newCompaction(limit, c.progress.compacted().Index), compactor: c,
 		table: newKeyTable(c.o.CompactionMemory / quickMemory), quotas: c.quotas(),
 	}
 	return quick.run(segments)
@@ -74,7 +68,7 @@ func (r *round) pause() error {
 
 // quotas returns the quota of each partition of a compacted topic, except for Options.ReservedTopics. The partitions of a topic
 // share one.
-func (c *Cleaner) quotas() map[uint32]*quota {
+func (c *compactor) quotas() map[uint32]*quota {
 	const page = 1000
 	quotas, all := map[uint32]*quota{}, &usage{}
 	for topics := c.catalog.List("", page); len(topics) > 0; topics = c.catalog.List(topics[len(topics)-1].Name, page) {

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -20,19 +21,6 @@ func deletedKey(t *testing.T) (n *node, partition uint32, old, tombstone uint64)
 	partition = n.change(catalog.Create, "t", 1, compact)[0]
 	old, tombstone = n.put(partition, "k", []byte("v")), n.put(partition, "k", nil)
 	return n, partition, old, tombstone
-}
-
-// TestReplacedAhead repairs a log with entries of a node that has compacted more. That says nothing about the other entries.
-func TestReplacedAhead(t *testing.T) {
-	n, partition, _, tombstone := deletedKey(t)
-	sender := n.log.LastPlace().Index
-	n.fill(0, 100, 1)
-	n.allow(0)
-	c := n.smallCleaner(nil)
-	c.Replaced(sender + 1)
-	require.NoError(t, c.Run())
-	require.Greater(t, c.Compacted().Index, tombstone)
-	require.Equal(t, 1, n.keys(partition)["k"])
 }
 
 // TestReplacedAfterLook brings an old record back into a segment in which the cleaner has found no compacted topic.
@@ -52,8 +40,8 @@ func TestReplacedAfterLook(t *testing.T) {
 	require.NoError(t, w.Add(&stored))
 	require.NoError(t, w.Finish(s.Last))
 	c.Replaced(s.Last.Index + 1)
-	require.NoError(t, c.compact(c.limit())) // as in a call of Run that has begun before
-	require.Greater(t, c.Compacted().Index, tombstone)
+	require.NoError(t, c.compactor.compact(c.limit())) // as in a call of Run that has begun before
+	require.Greater(t, c.Progress().Compacted.Index, tombstone)
 	require.Equal(t, 1, n.keys(partition)["k"])
 }
 
@@ -71,12 +59,12 @@ func TestCatalogResetInRun(t *testing.T) {
 			n, partition, _, tombstone := deletedKey(t)
 			n.fill(partition, 1500, 15_000)
 			n.allow(0)
-			o := Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes}
+			o := Options{Log: n.log, Catalog: n.catalog.Reader(), SegmentBytes: storage.MinSegmentBytes}
 			hook(&o, func() { n.catalog.Reset(n.log.LastPlace()) })
 			c := New(o)
 			require.NoError(t, c.Run())
 			require.Equal(t, 2, n.keys(partition)["k"])
-			require.Less(t, c.Compacted().Index, tombstone)
+			require.Less(t, c.Progress().Compacted.Index, tombstone)
 		})
 	}
 }
@@ -90,15 +78,15 @@ func TestEarlierCatalog(t *testing.T) {
 	n.change(catalog.Alter, "u", 0, compact)
 	c := n.smallCleaner(nil)
 	require.NoError(t, c.Run())
-	saved := c.Compacted()
+	saved := c.Progress().Compacted
 	require.NotZero(t, saved.Index)
-	require.Equal(t, n.log.LastPlace().Index, saved.Since)
+	require.Equal(t, n.log.LastPlace().Index, saved.Epoch)
 
 	require.NoError(t, n.log.Close())
-	n.openUpTo(saved.Since - 1)
-	c = New(Options{Log: n.log, Catalog: n.catalog, Compacted: saved})
+	n.openUpTo(saved.Epoch - 1)
+	c = New(Options{Log: n.log, Catalog: n.catalog.Reader(), Compacted: saved})
 	require.NoError(t, c.Run())
-	require.Equal(t, saved, c.Compacted())
+	require.Equal(t, saved, c.Progress().Compacted)
 }
 
 // TestCompactedOfLongerLog gives the cleaner a value from before the log was restored to an earlier entry. The value
@@ -107,10 +95,10 @@ func TestCompactedOfLongerLog(t *testing.T) {
 	n, partition, _, tombstone := deletedKey(t)
 	n.allow(0)
 	for _, since := range []uint64{n.log.LastPlace().Index, n.log.LastPlace().Index + 100} {
-		c := New(Options{Log: n.log, Catalog: n.catalog, Compacted: Compacted{Index: n.log.LastPlace().Index, Since: since}})
+		c := New(Options{Log: n.log, Catalog: n.catalog.Reader(), Compacted: watermark.Compacted{Index: n.log.LastPlace().Index, Epoch: since}})
 		require.NoError(t, c.Run())
-		require.Equal(t, n.catalog.Limits().CompactSince, c.Compacted().Since)
-		require.Greater(t, c.Compacted().Index, tombstone)
+		require.Equal(t, n.catalog.Reader().Watermarks().Epoch, c.Progress().Compacted.Epoch)
+		require.Greater(t, c.Progress().Compacted.Index, tombstone)
 		require.Equal(t, 1, n.keys(partition)["k"])
 	}
 }

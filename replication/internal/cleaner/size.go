@@ -1,9 +1,20 @@
 package cleaner
 
-import "github.com/zue-log/zue/replication/catalog"
+import (
+	"sync/atomic"
+
+	"github.com/zue-log/zue/replication/catalog"
+)
 
 // The catalog knows only how many bytes were ever appended to a partition. To measure its present size takes a pass through the indexes
 // of all segments, which look makes anyway.
+
+// sizes measures the partitions.
+type sizes struct {
+	catalog  *catalog.Reader
+	counts   map[uint32]*partitionCount      // of the unfinished pass; nil between two passes
+	measured atomic.Pointer[map[uint32]size] // by partition, from the last pass
+}
 
 // size is what a pass has found of a partition.
 type size struct {
@@ -40,33 +51,33 @@ func prorate(bytes, part, whole uint64) uint64 {
 }
 
 // beginPass starts to measure the partitions.
-func (c *Cleaner) beginPass() {
-	c.counts = map[uint32]*partitionCount{}
-	for _, partition := range c.catalog.Shrinking() {
-		if u, err := c.catalog.Usage(partition); err == nil {
-			u = c.stored(partition, u)
-			c.counts[partition] = &partitionCount{size: size{Usage: u}}
+func (s *sizes) beginPass() {
+	s.counts = map[uint32]*partitionCount{}
+	for _, partition := range s.catalog.Shrinking() {
+		if u, err := s.catalog.Usage(partition); err == nil {
+			u = localUsage(s.catalog, partition, u)
+			s.counts[partition] = &partitionCount{size: size{Usage: u}}
 		}
 	}
 }
 
 // endPass makes the results available to Size.
-func (c *Cleaner) endPass() {
-	sizes := make(map[uint32]size, len(c.counts))
-	for partition, p := range c.counts {
-		if u, err := c.catalog.Usage(partition); err == nil {
+func (s *sizes) endPass() {
+	sizes := make(map[uint32]size, len(s.counts))
+	for partition, p := range s.counts {
+		if u, err := s.catalog.Usage(partition); err == nil {
 			p.add(u.End, 0)
 			p.End, p.Bytes = u.End, u.Bytes
 			sizes[partition] = p.size
 		}
 	}
-	c.counts = nil
-	c.sizes.Store(&sizes)
+	s.counts = nil
+	s.measured.Store(&sizes)
 }
 
-// stored returns the usage of a partition without its tiered records.
-func (c *Cleaner) stored(partition uint32, u catalog.Usage) catalog.Usage {
-	objects, _ := c.catalog.Objects(partition) // an estimate can do without them
+// localUsage returns the usage of a partition without its tiered records.
+func localUsage(topics *catalog.Reader, partition uint32, u catalog.Usage) catalog.Usage {
+	objects, _ := topics.Objects().Live(partition) // an estimate can do without them
 	u.Start = min(max(u.Start, objects.End()), u.End)
 	return u
 }
@@ -76,7 +87,7 @@ func (c *Cleaner) stored(partition uint32, u catalog.Usage) catalog.Usage {
 // that were removed since then had the average size. That does not hold across large gaps, so a partition with such gaps
 // shrinks only with a pass.
 func (c *Cleaner) Size(partition uint32, u catalog.Usage) uint64 {
-	u = c.stored(partition, u)
+	u = localUsage(c.catalog, partition, u)
 	// since returns the part of bytes, which are those from an offset on, that remains.
 	since := func(offset, bytes uint64) uint64 {
 		if sparse := u.End > u.Bytes; sparse && u.Start < u.End {
@@ -85,7 +96,7 @@ func (c *Cleaner) Size(partition uint32, u catalog.Usage) uint64 {
 		return prorate(bytes, u.End-u.Start, u.End-offset)
 	}
 	average := since(0, u.Bytes)
-	sizes := c.sizes.Load()
+	sizes := c.sizes.measured.Load()
 	if sizes == nil {
 		return average
 	}

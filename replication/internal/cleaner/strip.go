@@ -42,15 +42,15 @@ func (o *obsolete) strip(row batch.Row, body []byte, start uint64) ([]byte, erro
 }
 
 // isStripped reports whether the batch at b.offset continues at the start of its partition, and has no records before it.
-func (c *Cleaner) isStripped(number uint32, b *lastBatch) bool {
-	if c.stripped[number] == b.straddle {
+func (v *inventory) isStripped(number uint32, b *lastBatch) bool {
+	if v.stripped[number] == b.straddle {
 		return true
 	}
-	u, err := c.catalog.Usage(number)
+	u, err := v.catalog.Usage(number)
 	if err != nil {
 		return false
 	}
-	batches, lease, err := partition.Reader{Log: c.log, Catalog: c.catalog}.Batches(nil, number, b.start, u.End, storage.Limit{Bytes: 1})
+	batches, lease, err := partition.Reader{Log: v.log, Catalog: v.catalog}.Batches(nil, number, b.start, u.End, storage.Limit{Bytes: 1})
 	if err != nil || len(batches) == 0 {
 		return false // cleaning reports the error
 	}
@@ -58,7 +58,7 @@ func (c *Cleaner) isStripped(number uint32, b *lastBatch) bool {
 	if batches[0].Offset != b.offset || !beginsAt(&batches[0], lease, b.start) {
 		return false
 	}
-	c.stripped[number] = b.straddle
+	v.stripped[number] = b.straddle
 	return true
 }
 

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/repository"
@@ -28,22 +29,22 @@ func tieredNode(t *testing.T) (n *node, c *Cleaner, batchBytes int64) {
 		indexes, n.now = append(indexes, n.log.LastPlace().Index), n.now+1000
 		n.mark(0, 0)
 	}
-	u, _ := n.catalog.Usage(1)
+	u, _ := n.catalog.Reader().Usage(1)
 	batchBytes = int64(u.Bytes / 100)
 	for i := range uint64(3) {
-		body, err := n.catalog.EncodeObject(&catalog.Object{Index: indexes[2*i+1], Tiered: repository.Tiered{
+		body, err := n.catalog.Encode(catalog.RecordObject(catalog.Object{Index: indexes[2*i+1], Tiered: repository.Tiered{
 			TieredID: repository.TieredID{Partition: 1, First: 200 * i}, Reach: repository.Reach{End: 200*i + 200}, Size: 20 * batchBytes, Blocks: 1,
-		}})
+		}}), catalog.Leader{})
 		require.NoError(t, err)
 		n.append(storage.KindControl, body)
 	}
 	n.allow(0)
-	return n, New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes}), batchBytes
+	return n, New(Options{Log: n.log, Catalog: n.catalog.Reader(), SegmentBytes: storage.MinSegmentBytes}), batchBytes
 }
 
 // removeTiered saves tiered, cleans the log, and returns the first offset that it still has of partition 1.
 func (n *node) removeTiered(c *Cleaner, tiered uint64) uint64 {
-	n.catalog.SetTiered(tiered)
+	n.catalog.SetDurable(watermark.State{Tiered: tiered})
 	require.NoError(n.t, c.Run())
 	first, _, _, err := n.log.Locate(1, 0)
 	require.NoError(n.t, err)
@@ -63,7 +64,7 @@ func (n *node) startOf(starts []catalog.Start, err error) uint64 {
 func TestTieredBatchesLeave(t *testing.T) {
 	n, c, _ := tieredNode(t)
 	require.Zero(t, n.removeTiered(c, 0), "the node has not saved tiered")
-	first := n.removeTiered(c, n.catalog.Recorded())
+	first := n.removeTiered(c, n.catalog.Reader().Watermarks().Recorded)
 	require.Greater(t, first, uint64(400))
 	require.LessOrEqual(t, first, uint64(600))
 }
@@ -72,7 +73,7 @@ func TestObjectsExpireBySize(t *testing.T) {
 	for _, cleaned := range []bool{false, true} {
 		n, c, batchBytes := tieredNode(t)
 		if cleaned {
-			n.removeTiered(c, n.catalog.Recorded())
+			n.removeTiered(c, n.catalog.Reader().Watermarks().Recorded)
 		}
 		for batches := range int64(105) {
 			n.change(catalog.Alter, "a", 0, valueOf(catalog.RetentionBytes, (batches+1)*batchBytes))
@@ -87,7 +88,7 @@ func TestObjectsExpireBySize(t *testing.T) {
 
 func TestObjectsExpireByTime(t *testing.T) {
 	n, c, _ := tieredNode(t)
-	local := n.removeTiered(c, n.catalog.Recorded())
+	local := n.removeTiered(c, n.catalog.Reader().Watermarks().Recorded)
 	require.Zero(t, n.startOf(c.Expired(n.now+1e9)), "no retention")
 	n.change(catalog.Alter, "a", 0, valueOf(catalog.RetentionMillis, 10_000))
 	for seconds := range uint64(11) {
@@ -110,7 +111,7 @@ func TestDisabledTieringDropsObjects(t *testing.T) {
 
 func TestLeaving(t *testing.T) {
 	n, c, batchBytes := tieredNode(t)
-	n.removeTiered(c, n.catalog.Recorded())
+	n.removeTiered(c, n.catalog.Reader().Watermarks().Recorded)
 	for _, test := range []struct{ millis, bytes, want int64 }{
 		{-2, -2, 0}, {3000, -2, 700}, {5000, -2, 0}, {-2, 15 * batchBytes, 850}, {-2, 50 * batchBytes, 0}, {1000, 15 * batchBytes, 900},
 	} {

@@ -142,7 +142,7 @@ func (u *Uploader) suspend(term uint64) {
 // commitState durably replaces the bucket state with s, which is a changed copy of its last version.
 func (u *Uploader) commitState(ctx context.Context, t tenure, s *catalog.BucketState) error {
 	s.Version++
-	if err := u.o.Node.Append(ctx, core.NewBucketState(*s, t.term)); err != nil {
+	if err := u.o.Node.Append(ctx, core.NewControl(catalog.SetBucketState(*s, t.term))); err != nil {
 		return fmt.Errorf("append the claim of the bucket to the log: %w", err)
 	}
 	return u.sync()

@@ -54,18 +54,18 @@ func (u *Uploader) sweep(ctx context.Context, p progress) error {
 func (u *Uploader) collectGarbage(ctx context.Context, p progress, listed repository.TieredSizes, old []repository.TieredID) error {
 	t, topics := &u.tierer, u.o.Node.Catalog()
 	old = slices.DeleteFunc(old, func(id repository.TieredID) bool { return id.Term > t.term || t.round.has(id) })
-	unknown, err := topics.Unknown(old, 0)
+	unknown, err := topics.Objects().Unknown(old, 0)
 	if err != nil {
 		return err
 	}
-	if len(unknown) == 0 && !topics.NeedsSweep(p.window.oldest) {
+	if len(unknown) == 0 && !topics.Objects().NeedsSweep(p.window.oldest) {
 		return nil
 	}
-	entry := core.NewSweep(p.window.oldest) // after this entry, no earlier request can still record an object
+	entry := core.NewControl(catalog.Sweep(p.window.oldest)) // after this entry, no earlier request can still record an object
 	if err := u.o.Node.Append(ctx, entry); err != nil {
 		return err
 	}
-	unknown, err = topics.Unknown(old, entry.Index)
+	unknown, err = topics.Objects().Unknown(old, entry.Index)
 	if err != nil {
 		return err
 	}
@@ -92,7 +92,7 @@ func (u *Uploader) deleteObjects(ctx context.Context, t tenure, listed repositor
 // findAbsent finds the live objects that a listing lacks.
 func (u *Uploader) findAbsent(listed repository.TieredSizes) error {
 	t := &u.tierer
-	all, err := u.o.Node.Catalog().AllObjects()
+	all, err := u.o.Node.Catalog().Objects().AllLive()
 	if err != nil {
 		return err
 	}
@@ -116,7 +116,7 @@ func (u *Uploader) findAbsentForRestores(listed repository.TieredSizes, first ui
 	if len(u.o.Former) == 0 {
 		return
 	}
-	for _, o := range u.o.Node.Catalog().ExpiredAfter(cmp.Or(first, math.MaxUint64)) {
+	for _, o := range u.o.Node.Catalog().Objects().ExpiredAfter(cmp.Or(first, math.MaxUint64)) {
 		if listed.Check(&o.Tiered) != nil {
 			u.tierer.absent = append(u.tierer.absent, o)
 		}
@@ -155,7 +155,7 @@ func (u *Uploader) noteMissing(o *catalog.Object, err error) {
 	if !u.isLive(o) {
 		return
 	}
-	err = fmt.Errorf("%s: %w", u.o.Node.Catalog().Describe(o), err)
+	err = fmt.Errorf("%s: %w", u.o.Node.Catalog().Objects().Describe(o), err)
 	if len(u.tierer.missing) == 0 {
 		u.o.Logger.Error("the bucket lacks tiered records", "bucket", u.o.Bucket.String(), "err", err)
 	}

@@ -82,7 +82,7 @@ func TestManyObjectsMustBeFull(t *testing.T) {
 		s.appendRecord()
 		s.settle()
 	}
-	require.Equal(t, 4, s.Catalog().ObjectCount())
+	require.Equal(t, 4, s.Catalog().Objects().Count())
 	require.EqualValues(t, 2+2*10, s.tieredEnd(), "ten records fill an object")
 	require.Zero(t, s.Status().Tier.Lag)
 }

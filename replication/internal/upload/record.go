@@ -120,7 +120,7 @@ func (u *Uploader) checkRound(ctx context.Context) error {
 
 // recordObject appends the entry that records an object, and removes its batches from the backlog.
 func (u *Uploader) recordObject(ctx context.Context, o catalog.Object) error {
-	err := u.o.Node.Append(ctx, core.NewObject(o))
+	err := u.o.Node.Append(ctx, core.NewControl(catalog.RecordObject(o)))
 	if errors.Is(err, catalog.ErrOrphan) {
 		return nil // a client has changed the topic
 	}

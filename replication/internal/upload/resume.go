@@ -123,7 +123,7 @@ func (u *Uploader) checkNewBucket(ctx context.Context, e *examination) error {
 
 // findLost returns the live objects that neither the bucket nor a former one has, and the number of all live objects.
 func (u *Uploader) findLost(ctx context.Context) (lost catalog.Objects, all int, err error) {
-	live, err := u.o.Node.Catalog().AllObjects()
+	live, err := u.o.Node.Catalog().Objects().AllLive()
 	if err != nil {
 		return nil, 0, err
 	}
@@ -219,7 +219,7 @@ func (u *Uploader) checkNothingLost(ctx context.Context) error {
 		return err
 	}
 	return fmt.Errorf("%w: objects are missing from the bucket (%d of %d), such as %s; mount it, name the old one in --former-bucket, or add --accept-loss",
-		ErrLosesRecords, len(lost), all, u.o.Node.Catalog().Describe(&lost[0]))
+		ErrLosesRecords, len(lost), all, u.o.Node.Catalog().Objects().Describe(&lost[0]))
 }
 
 // findEnd returns the position up to which the bucket can restore, or zero, and whether pieces can follow it.

@@ -150,8 +150,8 @@ type server struct {
 	clockError     time.Duration
 }
 
-func (s *server) Term() uint64              { return s.core.BasicStatus().Term }
-func (s *server) Catalog() *catalog.Catalog { return s.core.Catalog() }
+func (s *server) Term() uint64             { return s.core.BasicStatus().Term }
+func (s *server) Catalog() *catalog.Reader { return s.core.Catalog() }
 func (s *server) Partitions() partition.Reader {
 	return partition.Reader{Log: s.log, Catalog: s.Catalog()}
 }
@@ -269,14 +269,14 @@ func (s *server) tierRecord() {
 }
 
 func (s *server) tieredEnd() uint64 {
-	end, err := s.Catalog().TieredEnd()
+	end, err := s.Catalog().Objects().End()
 	require.NoError(s.t, err)
 	return end
 }
 
 // trimAll makes all records expire.
 func (s *server) trimAll() {
-	require.NoError(s.t, s.Append(s.t.Context(), core.NewStarts(0, catalog.Start{Offset: s.log.EndOffset()})))
+	require.NoError(s.t, s.Append(s.t.Context(), core.NewControl(catalog.MoveStarts(0, catalog.Start{Offset: s.log.EndOffset()}))))
 }
 
 // requireRefusal requires that the server changes nothing in the bucket but claims, for longer than it keeps objects.

@@ -211,8 +211,8 @@ func (u *Uploader) shipRound(ctx context.Context, end uint64, count int) error {
 		defer entries.Release()
 		piece := repository.Piece{Cluster: p.cluster, Confirmed: p.confirmed.Index}
 		err = entries.VisitControl(func(_ uint64, body []byte) {
-			if earliest, _, isMark := catalog.MarkTime(body); isMark {
-				piece.Passed = max(earliest, 0)
+			if clock, ok := catalog.ParseClockEntry(body); ok {
+				piece.Passed = max(clock.Earliest, 0)
 			}
 			piece.Deletes = piece.Deletes || catalog.Deletes(body, "")
 		})

@@ -176,7 +176,7 @@ func (u *Uploader) move(ctx context.Context) (bool, error) {
 // uploadRound uploads one object for each of the first backlogs, and adds the objects to the round.
 func (u *Uploader) uploadRound(ctx context.Context, due []*backlog) error {
 	t := &u.tierer
-	if u.o.Node.Catalog().ObjectCount() >= catalog.MaxObjects {
+	if u.o.Node.Catalog().Objects().Count() >= catalog.MaxObjects {
 		return errManyObjects
 	}
 	if err := u.checkCurrentClaim(ctx, t.tenure); err != nil {
@@ -252,7 +252,7 @@ func (u *Uploader) measure(b *backlog, end uint64, size int64) error {
 	topics, log := u.o.Node.Catalog(), u.o.Log
 	policy, _, _ := topics.Policy(b.partition)
 	view, err := topics.View(b.partition)
-	objects, unknown := topics.Objects(b.partition)
+	objects, unknown := topics.Objects().Live(b.partition)
 	if err = cmp.Or(err, unknown); err != nil {
 		return err
 	}
@@ -268,7 +268,7 @@ func (u *Uploader) measure(b *backlog, end uint64, size int64) error {
 	}
 	b.size = min(size, policy.Tiering.ObjectBytes)
 	waited := (u.o.Now() - b.since).Milliseconds() >= max(policy.SegmentMillis, u.o.Tier.MinWait.Milliseconds())
-	if topics.ObjectCount() >= u.o.Tier.ManyObjects {
+	if topics.Objects().Count() >= u.o.Tier.ManyObjects {
 		b.size, waited = size, false
 	}
 	full := b.bytes >= b.size

@@ -60,7 +60,7 @@ type Node interface {
 	Term() uint64
 	Barrier(ctx context.Context) (uint64, error)
 	Clocks(ctx context.Context) (low, high int64)
-	Catalog() *catalog.Catalog
+	Catalog() *catalog.Reader
 	DiskTight() bool
 	Damaged(*storage.CorruptionError)
 	Partitions() partition.Reader

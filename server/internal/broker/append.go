@@ -344,11 +344,11 @@ var newProducerID = api.Op[api.None, int64]{Name: "producer.id", OnLeader: true}
 // createProducerID creates a producer id. The id follows from the index of a new control entry.
 func (c *Caller) createProducerID(api.None) (int64, error) {
 	b := c.broker
-	a := core.NewProducerID()
+	a := core.NewControl(catalog.IssueProducerID())
 	if err := b.Node.Append(b.Limits.Aborted, a); err != nil {
 		return 0, err
 	}
-	return b.catalog.ProducerID(a.Index), b.syncNow() // or another producer could get the same id after a crash
+	return b.catalog.Producers().ID(a.Index), b.syncNow() // or another producer could get the same id after a crash
 }
 
 // NewProducerID returns an id for an idempotent producer, if the caller may append to some topic. Only the caller's user can

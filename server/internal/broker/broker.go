@@ -52,7 +52,7 @@ type Options struct {
 // Broker serves the log of a node. Its methods may be called concurrently.
 type Broker struct {
 	Options
-	catalog    *catalog.Catalog
+	catalog    *catalog.Reader
 	partitions partition.Reader // with ReadUncommitted
 	names      topicNames
 	deadlines  *deadlines            // of long polls

@@ -191,7 +191,7 @@ func (r *resolver) bounds(p *PartitionRef) (Bounds, error) {
 
 // logBounds returns the bounds of the whole log, in global offsets. It begins after its last tiered record.
 func (b *Broker) logBounds() Bounds {
-	tiered, _ := b.catalog.TieredEnd() // a read gets the error
+	tiered, _ := b.catalog.Objects().End() // a read gets the error
 	u := catalog.Usage{Start: max(b.Log.FirstOffset(), tiered), End: b.Log.EndOffset()}
 	return Bounds{Usage: u, Stable: max(u.Start, min(u.End, b.catalog.LogView().FirstOpen))}
 }
@@ -227,7 +227,7 @@ func (c *Caller) HasBucket() bool { return c.broker.Node.HasBucket() }
 
 // TieredSize returns the part of [Caller.Size] that is in the bucket.
 func (c *Caller) TieredSize(number uint32) uint64 {
-	objects, _ := c.broker.catalog.Objects(number) // an estimate can do without them
+	objects, _ := c.broker.catalog.Objects().Live(number) // an estimate can do without them
 	return uint64(objects.Bytes())
 }
 
@@ -237,13 +237,13 @@ func (c *Caller) LocalStart(p PartitionRef) (uint64, error) {
 	if err != nil {
 		return 0, err
 	}
-	objects, err := c.broker.catalog.Objects(number)
+	objects, err := c.broker.catalog.Objects().Live(number)
 	return objects.End(), c.broker.Fault(err)
 }
 
 // localStart is like [Caller.LocalStart], and returns 0 if the node cannot tell.
 func (b *Broker) localStart(number uint32) uint64 {
-	objects, _ := b.catalog.Objects(number)
+	objects, _ := b.catalog.Objects().Live(number)
 	return objects.End()
 }
 
@@ -267,7 +267,7 @@ func (r *reservedNames) add(t catalog.Topic) {
 }
 
 // reserved returns the topic of a partition that exists, if the topic is reserved.
-func (n *topicNames) reserved(topics *catalog.Catalog, number uint32) (name string, reserved bool) {
+func (n *topicNames) reserved(topics *catalog.Reader, number uint32) (name string, reserved bool) {
 	known := n.internal.Load()
 	if known == nil || number > known.highest {
 		complete := topics.Complete() // otherwise, partitions with lower numbers may still be missing
@@ -287,7 +287,7 @@ func (n *topicNames) reserved(topics *catalog.Catalog, number uint32) (name stri
 }
 
 // lookup returns the topic of a partition. If the cache lacks the partition, lookup reads the whole catalog.
-func (n *topicNames) lookup(topics *catalog.Catalog, number uint32) (name string, exists bool) {
+func (n *topicNames) lookup(topics *catalog.Reader, number uint32) (name string, exists bool) {
 	cached := func() bool {
 		if names := n.all.Load(); names != nil {
 			name, exists = (*names)[number]

@@ -34,7 +34,7 @@ func (c *Caller) Producers(partitions []PartitionRef) ([]PartitionProducers, err
 		return nil, err
 	}
 	defer leave()
-	states, count := c.broker.catalog.Producers(numbers), 0
+	states, count := c.broker.catalog.Producers().In(numbers), 0
 	for i, n := range numbers {
 		if result[i].Err == nil {
 			count += len(states[n])

@@ -61,7 +61,7 @@ func (c *Caller) Status() (api.Status, error) {
 	st.Security.LoginRequired = b.Users.LoginRequired()
 	b.Keys.Describe(&st)
 	b.Describe(&st)
-	st.Transactions.AbortedRanges, st.Transactions.MaxAbortedRanges = b.catalog.AbortedRanges(), catalog.MaxAborted
+	st.Transactions.AbortedRanges, st.Transactions.MaxAbortedRanges = b.catalog.Transactions().AbortedRanges(), catalog.MaxAborted
 	if oldest := st.Transactions.Oldest; oldest != nil && !c.MayUseTransactionalID(api.RightDescribe, oldest.ID) {
 		oldest.ID = ""
 	}

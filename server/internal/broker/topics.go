@@ -124,7 +124,7 @@ func (c *Caller) Topics(after string) iter.Seq[Topic] {
 	}
 }
 
-func allTopics(topics *catalog.Catalog, after string) iter.Seq[catalog.Topic] {
+func allTopics(topics *catalog.Reader, after string) iter.Seq[catalog.Topic] {
 	return func(yield func(catalog.Topic) bool) {
 		for page := topics.List(after, listPage); len(page) > 0; page = topics.List(page[len(page)-1].Name, listPage) {
 			for _, t := range page {

@@ -67,7 +67,7 @@ func (c *Caller) commitTrims(trims []*Trim) {
 	for i, t := range trims {
 		starts[i] = catalog.Start{Partition: t.number, Offset: t.Before}
 	}
-	a := core.NewStarts(0, starts...)
+	a := core.NewControl(catalog.MoveStarts(0, starts...))
 	err := b.Node.Append(b.Limits.Aborted, a)
 	oneIsInvalid := errors.As(err, new(*storage.OffsetError)) || errors.Is(b.Fault(err), fault.UnknownTopic)
 	if half := len(trims) / 2; oneIsInvalid && half > 0 { // the core has refused all of them

@@ -93,13 +93,13 @@ func (c *Coordinator) newMachine() *txn.Machine {
 	m.SetClock(time.Now(), low, high)
 	return txn.New(m, txn.Config{
 		Memory: limit.NewQuota(limits.Plan.Transactions, &limits.Reached.Transactions), Retention: c.options.TransactionalIDRetention,
-		Elected: c.elected, Founding: node.Catalog().Founding, MayBegin: c.mayBegin,
+		Elected: c.elected, Founding: node.Catalog().Producers().Founding, MayBegin: c.mayBegin,
 	})
 }
 
-// mayBegin is [catalog.Catalog.MayBegin], and counts the refusals.
+// mayBegin is [catalog.TransactionReader.MayBegin], and counts the refusals.
 func (c *Coordinator) mayBegin(producer int64) bool {
-	may := c.node.Catalog().MayBegin(producer)
+	may := c.node.Catalog().Transactions().MayBegin(producer)
 	if !may {
 		c.limits.Reached.Aborted.Add()
 	}

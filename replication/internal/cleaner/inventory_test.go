@@ -27,9 +27,9 @@ func TestRoundingDoesNotMakeSegmentDirty(t *testing.T) {
 		n.allow(0)
 		require.NoError(t, n.log.Clean(0, last, func(_ uint64, _ batch.Row, body []byte) ([]byte, error) { return body, nil }))
 
-		c := New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes})
-		require.NoError(t, c.look())
-		segments, err := c.segments(last)
+		c := New(Options{Log: n.log, Catalog: n.catalog.Reader(), SegmentBytes: storage.MinSegmentBytes})
+		require.NoError(t, c.inventory.look())
+		segments, err := c.inventory.segments(last)
 		require.NoError(t, err)
 		require.InDelta(t, segments[0].Bytes/3, segments[0].dead, 1)
 		from, to := choose(segments, storage.MinSegmentBytes, false)

@@ -28,13 +28,13 @@ func newMarked() *marked { return &marked{Catalog: New(10, DefaultPolicy)} }
 // mark appends a mark at a true time, when the clock shows another one.
 func (m *marked) mark(now, clock int64) {
 	m.times = append(m.times, now)
-	m.Catalog.marks.add(uint64(len(m.times)), &Limits{Time: clock})
+	m.clock.timeline.add(uint64(len(m.times)), clock, 0)
 }
 
 // requireOlder compares OlderThan with the truth. It may be wrong by a part of the age, and by an absolute time.
 func (m *marked) requireOlder(t *testing.T, age int64, early, late float64, slack int64) {
 	now := m.times[len(m.times)-1]
-	index := int(m.OlderThan(now, age))
+	index := int(m.Reader().Clock().OlderThan(now, age))
 	if index > 0 {
 		require.GreaterOrEqual(t, now-m.times[index-1], age-int64(early*float64(age))-slack, "too early")
 	}
@@ -49,12 +49,12 @@ func TestOlderThan(t *testing.T) {
 	for now := start; now < start+10*year; now += hour / 60 {
 		m.mark(now, now)
 	}
-	require.LessOrEqual(t, len(m.marks), maxMarks)
+	require.LessOrEqual(t, len(m.clock.timeline), maxPoints)
 	for age := hour / 60; age < 9*year; age += 1 + age/50 {
 		m.requireOlder(t, age, 0, 0.04, hour/60)
 	}
-	require.Greater(t, len(m.marks), 300)
-	require.Zero(t, m.OlderThan(start+10*year, 11*year))
+	require.Greater(t, len(m.clock.timeline), 300)
+	require.Zero(t, m.Reader().Clock().OlderThan(start+10*year, 11*year))
 }
 
 // TestWrongClocks has clocks that are sometimes wrong by years. Marks are thinned out then, too.
@@ -75,7 +75,7 @@ func TestWrongClocks(t *testing.T) {
 			}
 			m.mark(now, now+wrong)
 		}
-		require.LessOrEqual(t, len(m.marks), maxMarks)
+		require.LessOrEqual(t, len(m.clock.timeline), maxPoints)
 		now = max(now, until) + 1
 		m.mark(now, now)
 		for age := hour; age < now-m.times[0]; age += 1 + age/5 {
@@ -103,8 +103,8 @@ func TestRandomClocks(t *testing.T) {
 	for range 50_000 {
 		clock := int64(rng.Uint64() >> rng.IntN(64))
 		m.mark(0, clock)
-		require.LessOrEqual(t, len(m.marks), maxMarks)
-		require.Equal(t, clock, m.marks[len(m.marks)-1].time, "the newest one is in Limits")
+		require.LessOrEqual(t, len(m.clock.timeline), maxPoints)
+		require.Equal(t, clock, m.clock.timeline[len(m.clock.timeline)-1].time, "the newest one is in Limits")
 	}
 }
 
@@ -122,7 +122,7 @@ func TestMarksOfCheckpoint(t *testing.T) {
 	now := int64(0)
 	for range 5000 {
 		now += rng.Int64N(day) - hour
-		add(EncodeMark(Limits{Time: now}))
+		add(ClockEntry{Latest: now}.Encode())
 		switch rng.IntN(100) {
 		case 0:
 			c := New(10, DefaultPolicy)
@@ -142,17 +142,17 @@ func TestMarksOfCheckpoint(t *testing.T) {
 	require.Greater(t, len(all), 20)
 	for _, c := range all {
 		c.Commit(whole.Next())
-		require.Equal(t, whole.marks, c.marks)
-		require.Equal(t, whole.Limits(), c.Limits())
+		require.Equal(t, whole.clock.timeline, c.clock.timeline)
+		require.Equal(t, whole.clock.state.committed, c.clock.state.committed)
 	}
 }
 
 func BenchmarkAddMark(b *testing.B) {
-	var l marks
+	var l timeline
 	index := uint64(0)
 	for b.Loop() {
 		index++
-		l.add(index, &Limits{Time: int64(index) * 5000})
+		l.add(index, int64(index)*5000, 0)
 	}
 	b.ReportMetric(float64(len(l)), "marks")
 }
@@ -163,7 +163,7 @@ func BenchmarkOlderThan(b *testing.B) {
 		m.mark(now, now)
 	}
 	for b.Loop() {
-		m.OlderThan(10*year, day)
+		m.Reader().Clock().OlderThan(10*year, day)
 	}
 }
 

@@ -94,10 +94,10 @@ func (c *compaction) exclude(index uint64, age int64) {
 // round is one round of a compaction.
 type round struct {
 	*compaction
-	cleaner *Cleaner
-	table   *keyTable
-	old     []tombstone       // the tombstones that remained after the last compaction
-	quotas  map[uint32]*quota // by partition; nil unless this is a quick round: see pause
+	compactor *compactor
+	table     *keyTable
+	old       []tombstone       // the tombstones that remained after the last compaction
+	quotas    map[uint32]*quota // by partition; nil unless this is a quick round: see pause
 
 	segment  storage.Segment
 	first    uint64            // index of the first entry whose keys were added; 0: none yet
@@ -118,8 +118,8 @@ func (r *round) run(segments []segment) error {
 	r.tombstones, r.partitions = nil, map[uint32]bool{}
 	if planted.Bug("uncommitted value kills") {
 		before := *r.compaction
-		if starts := r.cleaner.log.Starts(); len(starts) > 0 && starts[len(starts)-1].Index >= r.limit {
-			_ = r.read(storage.Segment{Before: starts[len(starts)-1], Last: r.cleaner.log.LastPlace()})
+		if starts := r.compactor.log.Starts(); len(starts) > 0 && starts[len(starts)-1].Index >= r.limit {
+			_ = r.read(storage.Segment{Before: starts[len(starts)-1], Last: r.compactor.log.LastPlace()})
 		}
 		*r.compaction = before
 	}
@@ -128,16 +128,16 @@ func (r *round) run(segments []segment) error {
 		if err := r.pause(); err != nil {
 			return err
 		}
-		if !s.compact || s.Last.Index <= r.cleaner.log.Origin().Index { // a pause may have removed it
+		if !s.compact || s.Last.Index <= r.compactor.log.Origin().Index { // a pause may have removed it
 			continue
 		}
 		r.left = r.left[:0]
 		old := within(r.old, s)
-		if r.cleaner.removable(old) == 0 && !r.concerns(s) {
+		if r.compactor.removable(old) == 0 && !r.concerns(s) {
 			r.tombstones = append(r.tombstones, old...) // there is nothing to remove
 			continue
 		}
-		failed, err := r.cleaner.tolerate(r.compact(s.Segment))
+		failed, err := r.compactor.tolerate(r.compact(s.Segment))
 		if err != nil {
 			return err
 		}
@@ -158,13 +158,13 @@ func (r *round) concerns(s *segment) bool {
 		return isNew
 	}
 	found, last := false, uint64(none)
-	err := r.cleaner.log.VisitRows(s.Last.Index, func(partition uint32, _ uint64, _ int) {
+	err := r.compactor.log.VisitRows(s.Last.Index, func(partition uint32, _ uint64, _ int) {
 		if found || uint64(partition) == last {
 			return
 		}
 		found, last = r.partitions[partition], uint64(partition)
 		if isNew {
-			p, _, exists := r.cleaner.catalog.Policy(partition)
+			p, _, exists := r.compactor.catalog.Policy(partition)
 			found = !exists || r.includes(&p)
 		}
 	})
@@ -173,7 +173,7 @@ func (r *round) concerns(s *segment) bool {
 
 // includes reports whether a topic takes part.
 func (r *round) includes(p *catalog.Policy) bool {
-	return p.Compact && classOf(r.cleaner.compactionBound(p)) <= r.class
+	return p.Compact && classOf(r.compactor.compactionBound(p)) <= r.class
 }
 
 // leave records a tombstone that remains in the segment.
@@ -205,13 +205,13 @@ func (r *round) compact(s storage.Segment) error {
 	if err := r.read(s); err != nil || r.count == 0 {
 		return err
 	}
-	return r.cleaner.clean(s.Before.Index, s.Last.Index, r.retain)
+	return r.compactor.rewriter.clean(s.Before.Index, s.Last.Index, r.retain)
 }
 
 // read finds the obsolete records in a segment.
 func (r *round) read(s storage.Segment) error {
-	c := r.cleaner
-	r.segment, r.gone = s, min(r.unique, c.Compacted().Index)
+	c := r.compactor
+	r.segment, r.gone = s, min(r.unique, c.progress.compacted().Index)
 	r.reset()
 	return c.log.ReadBatches(s.Last.Index, func(index uint64, row batch.Row, body []byte) error {
 		c.work += int64(len(body))
@@ -233,8 +233,8 @@ func (r *round) read(s storage.Segment) error {
 			r.exclude(max(index, r.unique+1), 0)
 			return nil
 		}
-		limits := c.catalog.Limits()
-		if limits.CompactSince > c.since {
+		limits := c.catalog.Watermarks()
+		if limits.Epoch > c.epoch {
 			r.gone = 0 // another topic is compacted now, and r.unique is not true for it
 		}
 		// Up to the limit for tombstones, other nodes have compacted the topic, perhaps before the lag was raised.
@@ -260,7 +260,7 @@ func (r *round) affordable(index uint64, row batch.Row, body []byte) bool {
 		return true // examine returns the error
 	}
 	tooDense := r.records > maxRecords && int(row.Count) > len(body)
-	if !tooDense && r.quotas[row.Partition].mayExpand(r.cleaner.o.SegmentBytes) {
+	if !tooDense && r.quotas[row.Partition].mayExpand(r.compactor.o.SegmentBytes) {
 		return true
 	}
 	r.exclude(max(index, r.unique+1), never)
@@ -278,21 +278,21 @@ func (r *round) examine(index uint64, row batch.Row, p *catalog.Policy, body []b
 		return err
 	}
 	expanded := max(size-len(body), 0)
-	r.cleaner.work += int64(expanded)
-	r.quotas[row.Partition].expand(int64(expanded), r.cleaner.o.SegmentBytes)
-	gone := min(r.gone, r.cleaner.deletable(tombstoneMillis(p)))
+	r.compactor.work += int64(expanded)
+	r.quotas[row.Partition].expand(int64(expanded), r.compactor.o.SegmentBytes)
+	gone := min(r.gone, r.compactor.deletable(tombstoneMillis(p)))
 	if planted.Bug("tombstone goes early") {
 		gone = r.gone
 	}
 	if r.segment.Last.Index > r.unique {
 		r.partitions[row.Partition] = true
 	}
-	remaining := tombstone{index, tombstoneMillis(p), r.cleaner.compactionBound(p)}
+	remaining := tombstone{index, tombstoneMillis(p), r.compactor.compactionBound(p)}
 	err = r.eachGroup(&b, row.Partition, r.add(index, row, b.Header().Count), func() {
 		r.lookUp(index, row.Partition)
 		r.bury(remaining, gone)
 	})
-	return cmp.Or(err, r.cleaner.pace(expanded/expandedShare))
+	return cmp.Or(err, r.compactor.pace(expanded/expandedShare))
 }
 
 // eachGroup reads the keys of a batch into r.keys, a group at a time, prepares the table for them, and calls visit. n is the
@@ -385,7 +385,7 @@ func (r *round) retain(index uint64, row batch.Row, body []byte) ([]byte, error)
 	}
 	out, err := r.without(body)
 	if err == nil {
-		err = r.cleaner.pace(len(r.plain) / expandedShare)
+		err = r.compactor.pace(len(r.plain) / expandedShare)
 	}
 	if err != nil || r.grow(index, len(out)-len(body)) {
 		return out, err
@@ -397,7 +397,7 @@ func (r *round) retain(index uint64, row batch.Row, body []byte) ([]byte, error)
 // excludes the records that replace them, so that no tombstone of their keys goes. The entries before those still count as
 // compacted: the cluster may already rely on that. first is the number of the batch's first record in the segment.
 func (r *round) keepWhole(index uint64, row batch.Row, body []byte, first uint32) error {
-	r.cleaner.o.Logger.Warn("cannot compact a batch: compressed again, it would be too large; later tombstones stay until it is gone",
+	r.compactor.o.Logger.Warn("cannot compact a batch: compressed again, it would be too large; later tombstones stay until it is gone",
 		"partition", row.Partition, "offset", row.Offset)
 	b, _, err := r.open(row, body)
 	if err != nil {

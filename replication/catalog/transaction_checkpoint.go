@@ -8,7 +8,6 @@ import (
 
 	"github.com/zue-log/zue/replication/internal/field"
 	"github.com/zue-log/zue/replication/internal/planted"
-	"github.com/zue-log/zue/storage"
 )
 
 // MaxTransactionPartitions is the number of partitions that a transaction may have, so that it fits into one entry of a checkpoint. The
@@ -27,9 +26,27 @@ type transactionState struct {
 
 func (s *transactionState) empty() bool { return len(s.open)+len(s.aborted) == 0 }
 
+func (t *transactionTable) checkpoint(d *draft) {
+	if d.number > 0 {
+		return
+	}
+	s := t.state()
+	if s.empty() && *t.forgottenUpTo.added() == 0 {
+		return
+	}
+	d.attachments = append(d.attachments, func(maxBytes int) ([]byte, bool) {
+		body := s.take(*t.forgottenUpTo.added(), maxBytes)
+		return body, s.empty()
+	})
+}
+
+func (t *transactionTable) checkpointBytes() int {
+	return rangeBytes * (t.open.ranges + len(t.aborted.all))
+}
+
 // state returns a copy of the state after all added entries. It may have ranges that an added entry forgets.
-func (t *transactions) state() *transactionState {
-	next := transactions{open: newOpenSet(), aborted: newAbortedSet(nil)}
+func (t *transactionTable) state() *transactionState {
+	next := transactionTable{open: newOpenSet(), aborted: newAbortedSet(nil)}
 	for _, open := range t.open.byProducer {
 		next.open.insert(*open)
 	}
@@ -43,7 +60,7 @@ func (t *transactions) state() *transactionState {
 }
 
 // restore replaces the committed state.
-func (t *transactions) restore(s *transactionState) {
+func (t *transactionTable) restore(s *transactionState) {
 	t.open, t.aborted = newOpenSet(), newAbortedSet(s.aborted)
 	for _, open := range s.open {
 		t.open.insert(*open)
@@ -81,16 +98,16 @@ func readRange(d *field.Reader, producer int64) batchRange {
 }
 
 // addTransactions adds an entry with transactions of a checkpoint.
-func (c *Catalog) addTransactions(e *storage.Entry) error {
+func (t *transactionTable) addTransactions(e *entry) error {
 	d := field.NewReader(e.Body[1:])
 	forgotten := d.UvarintUpTo(e.Index)
 	var s transactionState
 	for n := d.Uvarint(); n > 0 && !d.Failed(); n-- {
-		t := &openTransaction{producer: int64(d.UvarintUpTo(math.MaxInt64)), epoch: int16(d.UvarintUpTo(math.MaxUint16)), offset: d.Uvarint()}
+		open := &openTransaction{producer: int64(d.UvarintUpTo(math.MaxInt64)), epoch: int16(d.UvarintUpTo(math.MaxUint16)), offset: d.Uvarint()}
 		for k := d.Uvarint(); k > 0 && !d.Failed(); k-- {
-			t.ranges = append(t.ranges, &openRange{batchRange: readRange(&d, t.producer)})
+			open.ranges = append(open.ranges, &openRange{batchRange: readRange(&d, open.producer)})
 		}
-		s.open = append(s.open, t)
+		s.open = append(s.open, open)
 	}
 	for d.Len() > 0 {
 		s.aborted = append(s.aborted, readRange(&d, int64(d.UvarintUpTo(math.MaxInt64))))
@@ -98,30 +115,36 @@ func (c *Catalog) addTransactions(e *storage.Entry) error {
 	if d.Failed() {
 		return fmt.Errorf("%w: transactions of a checkpoint", ErrMalformed)
 	}
-	c.added.forgotten = max(c.added.forgotten, forgotten)
-	c.addControl(e.Index).transactions = s
+	upTo := t.forgottenUpTo.change(e)
+	*upTo = max(*upTo, forgotten)
+	t.loadSteps.push(e, loadStep{transactionState: s})
 	return nil
 }
 
-// commitControl applies a control entry. before is the summary before it.
-func (t *transactions) commitControl(op *control, before *summary) {
-	if op.firstPart && !before.complete {
+// loadStep is what an entry of a checkpoint means for an incomplete catalog.
+type loadStep struct {
+	first, last bool
+	transactionState
+}
+
+// load applies an entry of a checkpoint.
+func (t *transactionTable) load(step *loadStep) {
+	if step.first {
 		t.loading, t.later = &transactionState{}, nil
 	}
-	if s := t.loading; s != nil {
-		s.open, s.aborted = append(s.open, op.transactions.open...), append(s.aborted, op.transactions.aborted...)
+	if t.loading == nil {
+		return
 	}
-	loaded := t.loading != nil && op.after.complete
-	if loaded {
+	t.loading.open = append(t.loading.open, step.open...)
+	t.loading.aborted = append(t.loading.aborted, step.aborted...)
+	if step.last {
 		t.finishLoading()
-	}
-	if loaded || op.after.forgotten > before.forgotten {
-		t.forget(op.after.forgotten)
+		t.forget(t.forgottenUpTo.committed)
 	}
 }
 
 // finishLoading continues the state in a checkpoint with the events since.
-func (t *transactions) finishLoading() {
+func (t *transactionTable) finishLoading() {
 	t.restore(t.loading)
 	for i := range t.later {
 		t.apply(&t.later[i])

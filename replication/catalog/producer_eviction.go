@@ -27,15 +27,15 @@ func (k pair) scopes() (owner, partition scope) {
 }
 
 // floor returns a position that exceeds that of the pair's id if the pair was forgotten.
-func (t *producers) floor(k pair) uint64 {
+func (t *producerTable) floor(k pair) uint64 {
 	owner, partition := k.scopes()
 	return min(t.floors[owner], t.floors[partition])
 }
 
-func (t *producers) raise(f floor) { t.floors[f.scope] = max(t.floors[f.scope], f.position) }
+func (t *producerTable) raise(f floor) { t.floors[f.scope] = max(t.floors[f.scope], f.position) }
 
 // sortedFloors returns all floors. The result is not nil.
-func (t *producers) sortedFloors() []floor {
+func (t *producerTable) sortedFloors() []floor {
 	floors := make([]floor, 0, len(t.floors))
 	for s, position := range t.floors {
 		floors = append(floors, floor{s, position})
@@ -44,27 +44,26 @@ func (t *producers) sortedFloors() []floor {
 	return floors
 }
 
-// EvictedProducers returns how many pairs of a producer and a partition the catalog has forgotten because of
+// Evicted returns how many pairs of a producer and a partition the catalog has forgotten because of
 // [MaxProducers], although they had appended during the last day. A retry of their last batches is stored twice. The count
-// begins when the node reads its log. It is for readers.
-func (c *Catalog) EvictedProducers() uint64 {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	return c.producers.evicted
+// begins when the node reads its log.
+func (r ProducerReader) Evicted() uint64 {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	return r.producers.evicted
 }
 
-// forgetProducers frees at least a tenth of the table, so that it rarely runs. The caller holds c.mu.
-func (c *Catalog) forgetProducers() {
-	t := &c.producers
-	idle := c.marks.olderThan(c.applied.limits.Now, idleAge.Milliseconds()).index
-	c.forget(func(p *producer) bool {
-		return p.last().index <= idle || p.deleted() || c.topics.get(p.partition, applied) == nil
+// makeSpace frees at least a tenth of the table, so that it rarely runs. The caller holds the lock.
+func (t *producerTable) makeSpace() {
+	idle := t.clock.timeline.olderThan(t.clock.state.committed.earliest, idleAge.Milliseconds()).index
+	t.forget(func(p *producer) bool {
+		return p.last().index <= idle || p.deleted() || t.topics.get(p.partition, applied) == nil
 	})
 	active := len(t.all)
-	c.evict(c.maxProducers * 9 / 10)
+	t.evict(t.maxPairs * 9 / 10)
 	t.evicted += uint64(active - len(t.all))
 	for s := range t.floors {
-		if s < firstOwnerScope && c.topics.get(uint32(s), applied) == nil {
+		if s < firstOwnerScope && t.topics.get(uint32(s), applied) == nil {
 			delete(t.floors, s)
 		}
 	}
@@ -77,12 +76,11 @@ type share struct {
 }
 
 // evict forgets the oldest pairs of the owners that have the most, until at most keep pairs remain.
-func (c *Catalog) evict(keep int) {
-	t := &c.producers
+func (t *producerTable) evict(keep int) {
 	slices.SortFunc(t.all, func(a, b *producer) int {
 		return cmp.Or(cmp.Compare(a.last().index, b.last().index), cmp.Compare(a.partition, b.partition))
 	})
-	topics := c.topics.firstPartitions()
+	topics := t.topics.firstPartitions()
 	shareOf := func(p *producer) share {
 		if first, grown := topics[p.partition]; grown {
 			return share{ownerOfID(p.id), first}
@@ -97,7 +95,7 @@ func (c *Catalog) evict(keep int) {
 	}
 	level := fairLevel(byOwner, keep)
 	for _, spared := range []int{level / 2, 0} { // a topic with most of its owner's pairs loses first
-		c.forget(func(p *producer) bool {
+		t.forget(func(p *producer) bool {
 			s := shareOf(p)
 			if byOwner[s.owner] <= level || byShare[s] <= spared {
 				return false
@@ -121,14 +119,13 @@ func fairLevel(counts map[Owner]int, total int) int {
 }
 
 // forget calls selected for each pair outside of open transactions, in order, and forgets the pair if it returns true.
-func (c *Catalog) forget(selected func(*producer) bool) {
-	t := &c.producers
+func (t *producerTable) forget(selected func(*producer) bool) {
 	t.all = slices.DeleteFunc(t.all, func(p *producer) bool {
-		if c.transactions.open.find(p.pair) != nil || !selected(p) {
+		if t.transactions.open.find(p.pair) != nil || !selected(p) {
 			return false
 		}
 		delete(t.known, p.pair)
-		if position, issued := c.position(p.id); issued && !p.deleted() {
+		if position, issued := t.position(p.id); issued && !p.deleted() {
 			owner, partition := p.scopes()
 			t.raise(floor{owner, position + 1})
 			t.raise(floor{partition, position + 1})
@@ -136,3 +133,6 @@ func (c *Catalog) forget(selected func(*producer) bool) {
 		return true
 	})
 }
+
+// floorBytes is the greatest length of a floor in a part.
+const floorBytes = 11

@@ -6,10 +6,9 @@ import (
 	"sort"
 
 	"github.com/zue-log/zue/replication/internal/field"
-	"github.com/zue-log/zue/storage"
 )
 
-// MaxAborted is the number of aborted ranges at which no transaction may begin: see [Catalog.MayBegin]. An aborted transaction has one
+// MaxAborted is the number of aborted ranges at which no transaction may begin: see [TransactionReader.MayBegin]. An aborted transaction has one
 // range for each partition with its batches. A range takes up to 150 bytes of memory, and about 25 in a checkpoint.
 const MaxAborted = 200_000
 
@@ -49,7 +48,7 @@ func (s *abortedSet) has(k pair, offset uint64) bool {
 }
 
 // forget forgets the ranges that end at an index, or before.
-func (t *transactions) forget(index uint64) {
+func (t *transactionTable) forget(index uint64) {
 	left := newAbortedSet(nil)
 	for _, r := range t.aborted.all {
 		if r.lastIndex > index {
@@ -66,21 +65,21 @@ func (t *transactions) forget(index uint64) {
 func (c *Catalog) KeepForgotten() { c.transactions.forgotten = newAbortedSet(nil) }
 
 // ForgottenOutcomes returns the ranges that were forgotten since [Catalog.KeepForgotten].
-func (c *Catalog) ForgottenOutcomes() Outcomes { return Outcomes{c, c.transactions.forgotten} }
+func (c *Catalog) ForgottenOutcomes() Outcomes { return Outcomes{&c.mu, c.transactions.forgotten} }
 
-// AbortedRanges returns the number of aborted ranges that are not forgotten. It is for readers.
-func (c *Catalog) AbortedRanges() int {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	return len(c.transactions.aborted.all)
+// AbortedRanges returns the number of aborted ranges that are not forgotten.
+func (r TransactionReader) AbortedRanges() int {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	return len(r.transactions.aborted.all)
 }
 
 // MayBegin reports whether there is room for a further transaction or partition of a producer. Its owner may have three quarters of
-// what the other owners leave of [MaxAborted]. It is for readers.
-func (c *Catalog) MayBegin(producer int64) bool {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	s := c.transactions.aborted
+// what the other owners leave of [MaxAborted].
+func (r TransactionReader) MayBegin(producer int64) bool {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	s := r.transactions.aborted
 	return s.byOwner[ownerOfID(producer)] < 3*(MaxAborted-len(s.all)+s.excess)
 }
 
@@ -93,31 +92,20 @@ func (c *Catalog) EncodeForget(purged uint64) []byte {
 			last = max(last, r.lastIndex)
 		}
 	}
-	if last <= c.added.forgotten {
+	if last <= *c.transactions.forgottenUpTo.added() {
 		return nil
 	}
 	return binary.AppendUvarint([]byte{controlForget}, last)
 }
 
 // addForget adds an entry that forgets aborted ranges.
-func (c *Catalog) addForget(e *storage.Entry) error {
+func (t *transactionTable) addForget(e *entry) error {
 	d := field.NewReader(e.Body[1:])
 	index := d.UvarintUpTo(e.Index)
 	if d.End() != nil {
 		return fmt.Errorf("%w: forgotten ranges", ErrMalformed)
 	}
-	c.added.forgotten = max(c.added.forgotten, index)
-	c.addControl(e.Index)
+	upTo := t.forgottenUpTo.change(e)
+	*upTo = max(*upTo, index)
 	return nil
-}
-
-// Forgotten returns the index of the last entry that had a batch of a forgotten range, or 0. It is for readers.
-func (c *Catalog) Forgotten() uint64 { return c.committed().forgotten }
-
-// SetPurged sets the index up to which the node's log has no aborted batch. While that is below [Catalog.Forgotten], the catalog knows no
-// [Outcomes]. A new catalog assumes that the log has no batch of a forgotten range.
-func (c *Catalog) SetPurged(index uint64) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.purged = index
 }

@@ -7,8 +7,8 @@ func (c *Catalog) End(partition uint32) (uint64, error) {
 	if p == nil {
 		return 0, ErrUnknown
 	}
-	if len(c.reserved) > 0 {
-		return max(p.end, c.reserved[partition]), nil
+	if len(c.topics.reserved) > 0 {
+		return max(p.end, c.topics.reserved[partition]), nil
 	}
 	return p.end, nil
 }
@@ -16,10 +16,10 @@ func (c *Catalog) End(partition uint32) (uint64, error) {
 // SettingsIndex returns the index of the last added entry that changed the settings of an existing topic, or 0 if the
 // catalog has seen none. It returns the index after the last entry while a change of topics is in flight.
 func (c *Catalog) SettingsIndex() uint64 {
-	if c.changing {
-		return c.next
+	if c.topics.changing {
+		return c.log.next
 	}
-	return c.added.altered
+	return c.topics.summary.added().alteredAt
 }
 
 // Reserve reserves count offsets for a batch that the leader is about to append, and for a gap before it. It returns the first
@@ -28,7 +28,7 @@ func (c *Catalog) SettingsIndex() uint64 {
 func (c *Catalog) Reserve(partition uint32, count uint64) (first uint64) {
 	first, err := c.End(partition)
 	if err == nil {
-		c.reserved[partition] = first + count
+		c.topics.reserved[partition] = first + count
 	}
 	return first
 }
@@ -36,6 +36,6 @@ func (c *Catalog) Reserve(partition uint32, count uint64) (first uint64) {
 // ForgetReserved ends all reservations, and forgets a change in flight. Call it when leadership was lost, or when a
 // write failed.
 func (c *Catalog) ForgetReserved() {
-	clear(c.reserved)
-	c.forgetChange()
+	clear(c.topics.reserved)
+	c.topics.forgetChange()
 }

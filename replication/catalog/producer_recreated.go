@@ -19,7 +19,7 @@ func deletedPair(id int64, slot uint32) pair { return pair{^id, slot} }
 func (k pair) deleted() bool { return k.id < 0 }
 
 // markDeleted gives the pairs of deleted partitions their new keys. slots has the slots of these partitions.
-func (t *producers) markDeleted(slots map[uint32]uint32) {
+func (t *producerTable) markDeleted(slots map[uint32]uint32) {
 	for _, p := range t.all {
 		if slot, gone := slots[p.partition]; gone && !p.deleted() {
 			delete(t.known, p.pair)
@@ -31,12 +31,12 @@ func (t *producers) markDeleted(slots map[uint32]uint32) {
 }
 
 // continuesDeleted reports whether a batch follows or repeats one of its producer's last batches in the partition's predecessor.
-func (c *Catalog) continuesDeleted(partition uint32, h *batch.Header) bool {
-	t, found := c.topics.with(partition, added)
+func (t *producerTable) continuesDeleted(partition uint32, h *batch.Header) bool {
+	topic, found := t.topics.with(partition, added)
 	if !found {
 		return false
 	}
-	p := c.producers.known[deletedPair(h.ProducerID, slot(t.Name, slices.Index(t.Partitions, partition)))]
+	p := t.known[deletedPair(h.ProducerID, slot(topic.Name, slices.Index(topic.Partitions, partition)))]
 	if p == nil || p.epoch != h.ProducerEpoch {
 		return false
 	}

@@ -1,0 +1,125 @@
+package catalog
+
+import (
+	"fmt"
+
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// lastCoreControl is the last type of the control entries that package core defines. The first one is 1.
+const lastCoreControl = 0x04
+
+// definedControls has the types of the control entries that the tables have defined.
+var definedControls [256]bool
+
+// defineControl declares a type of control entry, which is the first byte of its body. FORMAT.md lists all types.
+func defineControl(kind byte) byte {
+	if kind <= lastCoreControl || definedControls[kind] {
+		panic(fmt.Sprintf("type 0x%02x of control entries is defined twice", kind))
+	}
+	definedControls[kind] = true
+	return kind
+}
+
+// IsControl reports whether this package defines the control entry with this body.
+func IsControl(body []byte) bool { return len(body) > 0 && definedControls[body[0]] }
+
+// entry is an entry of the log while the tables add it. What several tables need is decoded only once.
+type entry struct {
+	Index, Term uint64
+	Body        []byte
+	offset      uint64 // global offset of its first record
+
+	control byte        // type of a control entry; otherwise 0
+	part    *part       // nil unless control is controlPart
+	rows    batch.Table // empty in a control entry
+	tracked []trackedBatch
+
+	// The log table sets these fields for the later tables.
+	beginsTerm bool
+	loading    bool // the catalog was incomplete before this entry, so it learns from checkpoints
+	inSequence bool // it is a part of a checkpoint whose earlier parts the catalog has seen
+	completes  bool // it is the part with which the catalog becomes complete
+
+	// The topic table sets these.
+	enablesCompaction bool              // for an existing topic
+	deletedSlots      map[uint32]uint32 // by partition: see slot
+
+	// barrier says that a table has recorded an effect other than a batch. All tables commit such an entry before any of them
+	// commits a later one, so the result does not depend on how many entries a node commits at once.
+	barrier bool
+}
+
+// trackedBatch is a batch that has a producer id, or markers of transactions.
+type trackedBatch struct {
+	row    batch.Row
+	header batch.Header
+	body   []byte
+}
+
+// decode fills in a released entry. Its errors are those of [Catalog.Add].
+func (e *entry) decode(from *storage.Entry, offset uint64) error {
+	e.Index, e.Term, e.Body, e.offset = from.Index, from.Term, from.Body, offset
+	switch from.Kind {
+	case storage.KindBatches:
+		return e.decodeBatches()
+	case storage.KindControl:
+		return e.decodeControl()
+	}
+	return errNoTable
+}
+
+func (e *entry) decodeControl() (err error) {
+	if len(e.Body) == 0 || e.Body[0] == 0 {
+		return fmt.Errorf("%w: control entry without a type", ErrMalformed)
+	}
+	if err := LevelIn(e.Body).Check(); err != nil {
+		return err
+	}
+	e.control = e.Body[0]
+	if e.control > lastCoreControl && !IsControl(e.Body) {
+		return fmt.Errorf("control entry of unknown type 0x%02x: %w", e.control, ErrNewerFormat)
+	}
+	if e.control == controlPart {
+		e.part, err = parsePart(e.Body)
+	}
+	return err
+}
+
+func (e *entry) decodeBatches() (err error) {
+	if e.rows, err = batch.ParseTable(e.Body); err != nil {
+		return err
+	}
+	rest := e.Body[len(e.rows):]
+	for i := range e.rows.Len() {
+		row := e.rows.Row(i)
+		if body := rest[:row.Length]; isTracked(body) {
+			if err := e.track(row, body); err != nil {
+				return err
+			}
+		}
+		rest = rest[row.Length:]
+	}
+	return nil
+}
+
+func isTracked(body []byte) bool { return batch.ProducerID(body) >= 0 || batch.Control(body) }
+
+func (e *entry) track(row batch.Row, body []byte) error {
+	header, err := batch.ParseHeader(body)
+	if err != nil {
+		return err
+	}
+	e.tracked = append(e.tracked, trackedBatch{row, header, body})
+	return nil
+}
+
+// beginsCheckpoint reports whether the entry is the first part of a checkpoint.
+func (e *entry) beginsCheckpoint() bool { return e.part != nil && e.part.number == 0 }
+
+// release empties the entry, so that it keeps no reference to its body.
+func (e *entry) release() {
+	clear(e.tracked)
+	*e = entry{tracked: e.tracked[:0]}
+}

@@ -1,0 +1,74 @@
+package catalog
+
+import "iter"
+
+// effects has what uncommitted entries will do to a table, in the order of the log.
+type effects[T any] struct{ queue queue[effect[T]] }
+
+type effect[T any] struct {
+	index uint64
+	value T
+}
+
+// push adds an effect of an entry, which thereby becomes a barrier. The result is valid until the next push.
+func (l *effects[T]) push(e *entry, value T) *T {
+	e.barrier = true
+	l.queue.push(effect[T]{e.Index, value})
+	return &l.queue.back().value
+}
+
+// all returns the effects, oldest first.
+func (l *effects[T]) all() iter.Seq[*T] {
+	return func(yield func(*T) bool) {
+		for n := l.queue.first(); n <= l.queue.last(); n++ {
+			if !yield(&l.queue.at(n).value) {
+				return
+			}
+		}
+	}
+}
+
+// commit passes the effects of the entries up to an index to apply, oldest first, and removes them.
+func (l *effects[T]) commit(index uint64, apply func(*T)) {
+	for l.queue.len() > 0 && l.queue.front().index <= index {
+		apply(&l.queue.front().value)
+		l.queue.popFirst()
+	}
+}
+
+// truncate removes the effects of the entries from an index on. It returns them, newest first.
+func (l *effects[T]) truncate(index uint64) (removed []T) {
+	for l.queue.len() > 0 && l.queue.back().index >= index {
+		removed = append(removed, l.queue.back().value)
+		l.queue.popLast()
+	}
+	return removed
+}
+
+// versioned is a small value, with a copy for each uncommitted entry that changes it. Readers use only committed.
+type versioned[T any] struct {
+	committed T
+	pending   effects[T]
+}
+
+// added returns the value after all added entries. The caller must not modify it.
+func (v *versioned[T]) added() *T {
+	if v.pending.queue.len() == 0 {
+		return &v.committed
+	}
+	return &v.pending.queue.back().value
+}
+
+// change returns the value after an entry that is being added, for the caller to modify.
+func (v *versioned[T]) change(e *entry) *T {
+	if q := &v.pending.queue; q.len() > 0 && q.back().index == e.Index {
+		return v.added()
+	}
+	return v.pending.push(e, *v.added())
+}
+
+func (v *versioned[T]) commit(index uint64) {
+	v.pending.commit(index, func(value *T) { v.committed = *value })
+}
+
+func (v *versioned[T]) truncate(index uint64) { v.pending.truncate(index) }

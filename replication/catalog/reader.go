@@ -1,0 +1,105 @@
+package catalog
+
+import "github.com/zue-log/zue/replication/watermark"
+
+// Reader shows the committed state of a [Catalog], and cannot change it. It is safe for concurrent use, and so are the readers of single
+// tables that it returns. Each call sees all tables after the same entry, but the catalog may advance between two calls.
+type Reader struct{ *tables }
+
+// Clock returns the reader for the ages of entries.
+func (r *Reader) Clock() ClockReader { return ClockReader{r.tables} }
+
+// Objects returns the reader for tiered objects.
+func (r *Reader) Objects() ObjectReader { return ObjectReader{r.tables} }
+
+// Transactions returns the reader for transactions.
+func (r *Reader) Transactions() TransactionReader { return TransactionReader{r.tables} }
+
+// Producers returns the reader for idempotent producers.
+func (r *Reader) Producers() ProducerReader { return ProducerReader{r.tables} }
+
+// Watermarks returns what the committed entries say about the removal of records.
+func (r *Reader) Watermarks() watermark.View {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	return r.watermarks()
+}
+
+func (s *tables) watermarks() watermark.View {
+	return watermark.View{
+		Limits:    s.clock.state.committed.limits,
+		Forgotten: s.transactions.forgottenUpTo.committed,
+		Recorded:  s.objects.recordedAt,
+		Applied:   s.log.applied,
+		Complete:  s.log.complete(),
+	}
+}
+
+// Durable returns the last argument of [Catalog.SetDurable].
+func (r *Reader) Durable() watermark.State {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	return r.durable
+}
+
+// Topic is a topic. A record's key chooses one of its partitions.
+type Topic struct {
+	Name       string
+	Partitions []uint32 // numbers of the partitions in the log; do not modify them
+}
+
+// Lookup returns a topic. While the catalog is incomplete, it may not find a topic that exists: see [Reader.Complete].
+func (r *Reader) Lookup(name string) (Topic, bool) {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	first, found := r.topics.find(name, applied)
+	if !found {
+		return Topic{}, false
+	}
+	return Topic{name, r.topics.numbers(first, applied)}, true
+}
+
+// TopicOf is like [Reader.Lookup] for the topic of a partition.
+func (r *Reader) TopicOf(partition uint32) (Topic, bool) {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	return r.topics.with(partition, applied)
+}
+
+// List returns at most limit topics whose names are greater than after, sorted by name in byte order. Its cost depends
+// on limit, and hardly on the number of topics.
+func (r *Reader) List(after string, limit int) []Topic {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	var topics []Topic
+	for i := r.topics.after(after); i < len(r.topics.sorted) && len(topics) < limit; i++ {
+		if first := r.topics.sorted[i].first; r.topics.get(first, applied) != nil {
+			topics = append(topics, Topic{string(r.topics.name(i)), r.topics.numbers(first, applied)})
+		}
+	}
+	return topics
+}
+
+// Counts returns the number of topics, and of all their partitions.
+func (r *Reader) Counts() (topics, partitions int) {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	s := &r.topics.summary.committed
+	return s.topics, s.partitions
+}
+
+// TopicsVersion returns a number that grows when partitions are created or deleted. It is not 0.
+func (r *Reader) TopicsVersion() uint64 {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	s := &r.topics.summary.committed
+	deleted := uint64(s.nextPartition) - uint64(s.partitions)
+	return uint64(s.nextPartition) + deleted
+}
+
+// Usage returns the usage of a partition. The error wraps [ErrUnknown] if the partition does not exist, or
+// [ErrIncomplete] if it may exist, but the catalog is incomplete.
+func (r *Reader) Usage(partition uint32) (Usage, error) {
+	v, err := r.View(partition)
+	return v.Usage, err
+}

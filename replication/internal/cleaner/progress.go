@@ -1,0 +1,56 @@
+package cleaner
+
+import (
+	"sync"
+
+	"github.com/zue-log/zue/replication/watermark"
+)
+
+// progress makes a watermark.Tracker safe for concurrent use, because the core reports replaced entries while the cleaner runs.
+type progress struct {
+	mu      sync.Mutex
+	tracker watermark.Tracker
+}
+
+// snapshot returns a copy of the tracker.
+func (p *progress) snapshot() *watermark.Tracker {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return new(p.tracker)
+}
+
+func (p *progress) compacted() watermark.Compacted {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.tracker.Progress().Compacted
+}
+
+func (p *progress) beginCompaction() (replacedFrom uint64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.tracker.BeginCompaction()
+}
+
+func (p *progress) finishCompaction(done watermark.Compacted) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.tracker.FinishCompaction(done)
+}
+
+func (p *progress) advancePurge(purge watermark.Purge) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.tracker.AdvancePurge(purge)
+}
+
+// Progress returns how far the log is cleaned. If no topic is compacted, Compacted is as far as the log may be cleaned. Purged is 0
+// after a start and after [Cleaner.Replaced], and rises only while the catalog has aborted ranges.
+func (c *Cleaner) Progress() watermark.Progress { return c.progress.snapshot().Progress() }
+
+// Replaced says that entries from index on were replaced by a copy from another node, which may be compacted less.
+// Compacted falls below index.
+func (c *Cleaner) Replaced(index uint64) {
+	c.progress.mu.Lock()
+	defer c.progress.mu.Unlock()
+	c.progress.tracker.Replaced(index)
+}

@@ -1,0 +1,67 @@
+package watermark
+
+import "math"
+
+// Repair has the watermarks of a repair that replaces a damaged segment with cleaned entries from several nodes. It is not saved:
+// after a crash, the node has either the old segment or the new one, and its saved state is true of both.
+type Repair struct {
+	compacted uint64 // the admitted entries of other nodes are compacted up to this index
+	// fromStartAt is the raise at which the node began to replace all earlier segments too, or 0.
+	fromStartAt uint64
+}
+
+// NewRepair returns a repair that has admitted no entries yet.
+func NewRepair() Repair { return Repair{compacted: math.MaxUint64} }
+
+// MayKeepOwnEntries reports whether the new segment may have undamaged entries of the old one.
+func (r *Repair) MayKeepOwnEntries() bool { return r.fromStartAt == 0 }
+
+// MayMix reports whether a repair may use this source: both nodes are in the same epoch and know the same raise, which this node has saved.
+func (n *Node) MayMix(v View, from Source) bool {
+	sameEpoch := from.Compacted.Epoch == v.Epoch && v.Epoch >= n.current.Compacted.Epoch
+	sameRaise := from.Raise == v.LastRaise.Index && from.Raise <= n.durable.UsedRaise
+	return n.knowsUsedRaise(v) && sameEpoch && sameRaise
+}
+
+// Admission says what a repair must do with the entries of another node.
+type Admission uint8
+
+// The results of [Node.Admit].
+const (
+	// Write lets the repair write the entries. Call [Node.NoteWritten] afterwards.
+	Write Admission = iota
+	// SaveFirst means that the node has lowered its progress. It must save its state, and then check the entries again.
+	SaveFirst
+	// ReplaceFromStart means that the entries may be missing a tombstone whose old record this node still has. The repair must replace
+	// all segments up to the damaged one, oldest first, so that old records go before their tombstones even if the node crashes.
+	ReplaceFromStart
+	// GiveUp means that there was a raise after ReplaceFromStart, so the repair must begin again later.
+	GiveUp
+)
+
+// Admit decides about the entries after one index and up to another, from a source that has passed [Node.MayMix].
+func (n *Node) Admit(v View, r *Repair, from Source, after, through uint64) Admission {
+	if r.fromStartAt > 0 && r.fromStartAt != from.Raise {
+		return GiveUp
+	}
+	needsTombstonesAfter := max(n.current.Compacted.In(v.Epoch), after)
+	missingTombstonesUpTo := min(v.LastRaise.Tombstones, through)
+	if r.fromStartAt == 0 && n.Behind(v) && needsTombstonesAfter < missingTombstonesUpTo {
+		*r = NewRepair()
+		r.fromStartAt = from.Raise
+		return ReplaceFromStart
+	}
+	if compacted := max(from.Compacted.Index, after); compacted < r.compacted {
+		r.compacted = compacted
+		n.lowerCompacted(compacted)
+		return SaveFirst
+	}
+	return Write
+}
+
+// NoteWritten is called after each write to the new segment, because the cleaner may have compacted the old one since [Node.Admit].
+func (n *Node) NoteWritten(r *Repair) {
+	if r.compacted < math.MaxUint64 {
+		n.lowerCompacted(r.compacted)
+	}
+}
