@@ -104,11 +104,14 @@ type Node struct {
 	wake     chan struct{} // has a token when run must check for work
 	repairs  chan *core.Repair
 	repaired chan *core.Repair // finished steps of repairs
-	limiter  limiter
-	cleaner  *cleaner.Cleaner
-	uploader *upload.Uploader // nil without a bucket
-	cache    *partition.Cache // nil without a bucket
-	shipping chan struct{}    // has a token during a call of uploader.Ship
+	// repairSteps has the unfinished steps, of which only the first is in the channels. coreLock protects it. It stays short, because each
+	// repair and each state transfer waits for its own step.
+	repairSteps []*core.Repair
+	limiter     limiter
+	cleaner     *cleaner.Cleaner
+	uploader    *upload.Uploader // nil without a bucket
+	cache       *partition.Cache // nil without a bucket
+	shipping    chan struct{}    // has a token during a call of uploader.Ship
 
 	claimsChanged chan struct{} // has a token when uploader.Tier should run at once; nil without a bucket
 
@@ -397,7 +400,7 @@ func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 		next.Barriers = append(out.Barriers, next.Barriers...)
 		next.Repairs = append(out.Repairs, next.Repairs...)
 		next.Outcomes = append(out.Outcomes, next.Outcomes...)
-		next.Replaced = cmp.Or(out.Replaced, next.Replaced) // a solo node replaces no entries
+		next.Replaced = cmp.Or(out.Replaced, next.Replaced) // a solo node sets it at most once, when it starts
 		next.Messages = append(out.Messages, next.Messages...)
 		if next.Nodes == nil {
 			next.Nodes = out.Nodes
@@ -478,11 +481,15 @@ func (n *Node) runRepairs() {
 	}
 }
 
-// finishRepair reports a finished step of a repair to the core.
+// finishRepair reports a finished step of a repair to the core, and starts the next one.
 func (n *Node) finishRepair(c *core.Core, r *core.Repair) {
 	c.Repaired(r)
 	if err := r.Err(); err != nil && r.Copies() {
 		n.opts.Logger.Warn("cannot write entries of another node", "err", err)
+	}
+	n.repairSteps = slices.Delete(n.repairSteps, 0, 1)
+	if len(n.repairSteps) > 0 {
+		n.repairs <- n.repairSteps[0]
 	}
 }
 
@@ -503,7 +510,10 @@ func (n *Node) startRepairs(out *core.Output) {
 		n.cleaner.Replaced(out.Replaced)
 	}
 	for _, r := range out.Repairs {
-		n.repairs <- r // does not block, because there is one at a time
+		n.repairSteps = append(n.repairSteps, r)
+		if len(n.repairSteps) == 1 {
+			n.repairs <- r
+		}
 	}
 	for _, o := range out.Outcomes {
 		if o.Err != nil {

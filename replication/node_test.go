@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -493,4 +494,21 @@ func TestLeastMemory(t *testing.T) {
 	require.NoError(t, <-answers[0])
 	require.NoError(t, <-answers[1])
 	require.ErrorIs(t, <-answers[2], core.ErrOverloaded)
+}
+
+// The steps of an abandoned repair, a state transfer and a new repair can overlap. They must block neither the core nor Stop.
+func TestSeveralRepairSteps(t *testing.T) {
+	n := startSolo(t)
+	require.NoError(t, n.Append(t.Context(), newAppend([]byte("v"))))
+	release := n.holdCore()
+	n.core.Damaged(&storage.CorruptionError{Path: "unknown"})
+	out := n.core.Ready()
+	require.Len(t, out.Repairs, 1)
+	n.startRepairs(&core.Output{Repairs: slices.Repeat(out.Repairs, 4)})
+	release()
+	require.Eventually(t, func() bool {
+		defer n.holdCore()()
+		return len(n.repairSteps) == 0
+	}, time.Minute, time.Millisecond)
+	n.Stop()
 }
