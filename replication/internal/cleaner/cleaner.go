@@ -88,7 +88,7 @@ func New(o Options) *Cleaner {
 	c.rewriter = rewriter{workspace: w, deadlines: &c.deadlines, inventory: &c.inventory}
 	c.compactor = compactor{
 		workspace: w, deadlines: &c.deadlines, inventory: &c.inventory, rewriter: &c.rewriter, otherWork: c.freeSpace,
-		last: *newCompaction(o.Compacted.Index, 0), restarted: true,
+		last: *newCompaction(o.Compacted.Index, 0), unknownTombstones: true,
 	}
 	c.expired = expiry{log: o.Log, catalog: o.Catalog, retention: wholeRetention}
 	c.leaving = expiry{log: o.Log, catalog: o.Catalog, retention: localRetention}

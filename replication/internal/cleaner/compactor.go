@@ -1,6 +1,7 @@
 package cleaner
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -19,9 +20,9 @@ type compactor struct {
 
 	last    compaction  // the last finished one
 	current *compaction // the unfinished one, or nil
-	// restarted says that last was finished before the node started.
-	restarted bool
-	runs      int // calls of Run since the last compaction began
+	// unknownTombstones says that last.tombstones is incomplete, after a restart or a repair.
+	unknownTombstones bool
+	runs              int // calls of Run since the last compaction began
 	// work is the number of bytes that compaction has read in this run, after decompression. The other two are earlier values of it.
 	work, workAtPause, workAtQuickRound int64
 	// waitingTombstone is the index of a tombstone that has been above the cluster's limit since the time waitingSince, or 0.
@@ -77,8 +78,8 @@ const retryRuns = 30
 // so, no other node can copy from it. A compaction that removes only tombstones leaves the new segments alone.
 // It waits until it can go through half of the segments with tombstones. No compaction waits if its timer is due.
 func (c *compactor) due(segments []segment) *compaction {
-	if c.restarted {
-		c.restarted = false
+	if c.unknownTombstones {
+		c.unknownTombstones = false
 		c.assumeTombstones(segments)
 	}
 	from := c.last.limit
@@ -99,8 +100,9 @@ func (c *compactor) due(segments []segment) *compaction {
 	if fresh == 0 && newest > from { // there are no records in compacted topics after index from
 		if from < c.last.limit {
 			c.last.excluded, c.last.excludedAge = none, 0
+			c.last.unique = min(c.last.unique, newest)
 		}
-		c.last.limit = max(c.last.limit, newest)
+		c.last.limit = newest // also if that is lower, because the excluded entries after it are still unknown
 		c.finish()
 	}
 	done := c.progress.compacted()
@@ -136,14 +138,16 @@ func (c *compactor) due(segments []segment) *compaction {
 	return nil
 }
 
-// assumeTombstones is called after a restart. Any segment that was compacted before may have tombstones that can go.
+// assumeTombstones makes the next compaction read each segment that was compacted before, because it may have tombstones that can go.
 func (c *compactor) assumeTombstones(segments []segment) {
-	bound := c.shortest(c.compactionBound)
+	bound, all := c.shortest(c.compactionBound), c.last.tombstones
 	for i := range segments {
 		if s := &segments[i]; s.compact && s.Last.Index <= c.last.limit {
-			c.last.tombstones = append(c.last.tombstones, tombstone{index: s.Before.Index + 1, bound: bound})
+			all = append(all, tombstone{index: s.Before.Index + 1, bound: bound})
 		}
 	}
+	slices.SortStableFunc(all, func(a, b tombstone) int { return cmp.Compare(a.index, b.index) })
+	c.last.tombstones = slices.Compact(all)
 }
 
 // removable returns the number of tombstones that can go.
@@ -168,6 +172,7 @@ func (c *compactor) finish() {
 func (c *compactor) noteReplaced() {
 	if from := c.progress.beginCompaction(); from > 0 {
 		c.last.exclude(from, 0)
+		c.unknownTombstones = true
 		c.deadlines.covered = [allClasses + 1]coverage{}
 		clear(c.inventory.stripped)
 		clear(c.inventory.known)
@@ -176,7 +181,7 @@ func (c *compactor) noteReplaced() {
 
 // restart forgets all compactions, because they may not cover all topics that are compacted now.
 func (c *compactor) restart() {
-	c.last, c.current, c.restarted = *newCompaction(0, 0), nil, false
+	c.last, c.current, c.unknownTombstones = *newCompaction(0, 0), nil, false
 	c.deadlines.covered = [allClasses + 1]coverage{}
 	clear(c.inventory.known)
 	c.finish()

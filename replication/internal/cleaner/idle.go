@@ -20,6 +20,7 @@ type inputs struct {
 	segments                               int
 	bytes                                  int64
 	progress                               watermark.Tracker
+	durable                                watermark.State
 	urgent                                 bool
 }
 
@@ -35,7 +36,8 @@ func (c *Cleaner) inputs() inputs {
 	m := c.log.Metrics()
 	sealed, _ := c.log.SealedBefore(math.MaxUint64)
 	return inputs{last: m.LastIndex, committed: m.CommittedIndex, sealed: sealed.Last.Index, applied: c.catalog.Applied(),
-		keep: c.log.State().Keep, repaired: m.Repaired, segments: m.Segments, bytes: m.EntryBytes, urgent: c.urgent, progress: *c.progress.snapshot()}
+		keep: c.log.State().Keep, repaired: m.Repaired, segments: m.Segments, bytes: m.EntryBytes, urgent: c.urgent,
+		progress: *c.progress.snapshot(), durable: c.catalog.Durable()}
 }
 
 // runUnlessIdle is like run, but does less in a large, idle log.

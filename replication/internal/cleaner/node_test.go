@@ -56,6 +56,7 @@ func (n *node) openUpTo(committed uint64) {
 	require.NoError(n.t, n.log.Commit(min(last, committed)))
 	n.catalog.Commit(min(last, committed))
 	require.True(n.t, n.catalog.Reader().Complete())
+	n.saveAll()
 }
 
 // append appends an entry and commits it.
@@ -98,6 +99,15 @@ func (n *node) mark(clean, tombstones uint64) {
 	n.t.Helper()
 	grant := watermark.Grant{Clean: clean, Tombstones: tombstones, Epoch: n.catalog.Reader().Watermarks().Epoch}
 	n.append(storage.KindControl, catalog.ClockEntry{Earliest: n.now, Latest: n.now, Grant: grant}.Encode())
+	n.saveAll()
+}
+
+// saveAll pretends that the node has saved every raise and every compaction, so that only the cleaner's own progress keeps tombstones.
+func (n *node) saveAll() {
+	s := n.catalog.Reader().Durable()
+	s.UsedRaise = math.MaxUint64
+	s.Compacted = watermark.Compacted{Index: math.MaxUint64, Epoch: n.catalog.Reader().Watermarks().Epoch}
+	n.catalog.SetDurable(s)
 }
 
 // part is a batch of a partition.

@@ -1,6 +1,7 @@
 package cleaner
 
 import (
+	"errors"
 	"math"
 	"slices"
 	"testing"
@@ -101,4 +102,56 @@ func TestCompactedOfLongerLog(t *testing.T) {
 		require.Greater(t, c.Progress().Compacted.Index, tombstone)
 		require.Equal(t, 1, n.keys(partition)["k"])
 	}
+}
+
+// The lag rises when a compaction has read the tombstone, but has not reached the older record yet.
+func TestLagRaisedDuringCompaction(t *testing.T) {
+	n, _ := testNode(t)
+	partition := n.change(catalog.Create, "t", 1, compact)[0]
+	n.put(partition, "k", []byte("v"))
+	n.fill(partition, 2000, 20_000) // Pace is called once per MiB
+	n.fill(0, 50, 1)
+	n.allow(0)
+	o := Options{Log: n.log, Catalog: n.catalog.Reader(), SegmentBytes: storage.MinSegmentBytes}
+	c := New(o)
+	require.NoError(t, c.Run())
+	tombstone := n.put(partition, "k", nil)
+	n.allow(0)
+
+	o.Compacted = c.Progress().Compacted
+	o.Free = func() (int64, bool) { return 1 << 30, true } // so that little is worth a compaction
+	o.Pace = func(int) error {
+		n.change(catalog.Alter, "t", 0, setting(catalog.MinCompactionLagMillis, day))
+		return nil
+	}
+	c = New(o)
+	require.NoError(t, c.Run())
+	require.NotZero(t, n.catalog.Reader().AppliedSettings())
+	require.Greater(t, c.Progress().Compacted.Index, tombstone)
+	require.Equal(t, 1, n.keys(partition)["k"])
+	require.NoError(t, n.log.Close())
+}
+
+// A repair brings back a tombstone that the cleaner had removed. It contains its key, so it must go again.
+func TestReturnedTombstoneGoes(t *testing.T) {
+	d := newTimed(t)
+	partition := d.change(catalog.Create, "t", 1, compact)[0]
+	d.put(partition, secret, "")
+	d.fill(0, 50, 1)
+	d.allow(0)
+	s := d.log.Sealed()[0]
+	stored, lease, err := d.log.ReadStored(0, s.Last.Index, math.MaxInt)
+	require.NoError(t, err)
+	stored.Bytes = slices.Clone(stored.Bytes)
+	lease.Release()
+	d.rests()
+	require.False(t, d.has(secret))
+
+	w, _, err := d.log.Replace(1)
+	require.NoError(t, err)
+	require.NoError(t, errors.Join(w.Add(&stored), w.Finish(s.Last)))
+	d.c.Replaced(s.Last.Index + 1)
+	require.True(t, d.has(secret))
+	d.rests()
+	require.False(t, d.has(secret))
 }

@@ -238,10 +238,9 @@ func (r *round) read(s storage.Segment) error {
 			r.gone = 0 // another topic is compacted now, and r.unique is not true for it
 		}
 		// Up to the limit for tombstones, other nodes have compacted the topic, perhaps before the lag was raised.
-		if p.MinCompactionLagMillis > 0 && index > max(c.olderThan(p.MinCompactionLagMillis), limits.Tombstones) {
-			if index > r.unique {
-				r.exclude(index, p.MinCompactionLagMillis)
-			}
+		// Up to r.unique, a record must go if this compaction has seen a later one, even if the lag has been raised since.
+		if p.MinCompactionLagMillis > 0 && index > max(c.olderThan(p.MinCompactionLagMillis), limits.Tombstones, r.unique) {
+			r.exclude(index, p.MinCompactionLagMillis)
 			return nil
 		}
 		if !r.affordable(index, row, body) {
