@@ -106,7 +106,7 @@ func New(maxPartitions int, defaults Policy) *Catalog {
 	c.all = []table{&c.log, &c.topics, &c.clock, &c.objects, &c.transactions, &c.producers, &c.bucket}
 
 	c.waiters = waiters{tables: &c.tables, first: map[uint32]*Position{}}
-	c.durable = watermark.State{Progress: watermark.Progress{Purged: math.MaxUint64}, UsedRaise: math.MaxUint64}
+	c.durable = watermark.State{Progress: watermark.Progress{Purged: math.MaxUint64}}
 	c.reader = Reader{&c.tables}
 	c.Reset(storage.Place{})
 	return c
@@ -116,7 +116,7 @@ func New(maxPartitions int, defaults Policy) *Catalog {
 func (c *Catalog) Reader() *Reader { return &c.reader }
 
 // SetDurable tells readers which watermarks of the node survive a crash. Until the first call, the catalog assumes that the log
-// has all its tiered batches, has no batch of a forgotten range, and may lose each tombstone that the cluster permits.
+// has all its tiered batches, has no batch of a forgotten range, and may lose no tombstones.
 func (c *Catalog) SetDurable(s watermark.State) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -418,6 +418,8 @@ func (h *history) compare(c *Catalog, committed uint64) {
 	}
 	require.ElementsMatch(h, policies, c.Reader().Policies())
 	require.Equal(h, m.clockState, c.clock.state.committed)
+	saved := watermark.Compacted{Index: math.MaxUint64, Epoch: m.limits.Epoch}
+	c.SetDurable(watermark.State{Progress: watermark.Progress{Compacted: saved}, UsedRaise: math.MaxUint64})
 	for _, now := range someTimes[2:] {
 		for _, age := range []int64{0, 10, 25, 1000} {
 			want := m.olderThan(now, age)

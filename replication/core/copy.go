@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 
@@ -43,7 +44,8 @@ type copier struct {
 	finished uint64
 	upto     storage.Place // the last place that was added
 
-	members []NodeID // to ask in turn; this node itself stands for its own log
+	job     *repairJob // whose segment it replaces; nil in a state transfer
+	members []NodeID   // to ask in turn; this node itself stands for its own log
 	turns
 	asked  uint64   // tick
 	step   *Repair  // being done; nil: none
@@ -254,6 +256,9 @@ func (c *Core) useStored() {
 func (c *Core) issueCopy(s *storage.Stored) {
 	p := c.copier
 	p.step = &Repair{copier: p, after: p.after, own: s == nil, stored: s}
+	if p.job != nil {
+		c.repairs.writing = &p.job.watermarks
+	}
 	c.out.Repairs = append(c.out.Repairs, p.step)
 }
 
@@ -288,16 +293,22 @@ func (c *Core) restartCopy(from *Message) {
 func (c *Core) stepCopied(r *Repair) {
 	p := r.copier
 	p.step = nil
+	if p.job != nil {
+		c.repairs.writing = nil
+		c.watermarks.NoteWritten(c.view(), &p.job.watermarks)
+		p.job.err = cmp.Or(r.err, p.job.err)
+	}
 	if p != c.copier {
 		p.discard()
 		return
 	}
-	if job := c.repairs.current; job != nil {
-		c.stepReplaced(job, r.err)
-	}
 	switch {
 	case errors.Is(r.err, storage.ErrFailed):
 		c.fail(r.err)
+	case errors.Is(r.err, errMerged):
+		p.job.err = nil
+		c.dropCopier()
+		c.replaceSegment(p.end.Index)
 	case r.err != nil:
 		p.after, p.next, p.asked = p.finished, nil, c.ticks // tickCopy asks another member
 	case r.stored == nil:
@@ -312,12 +323,21 @@ func (c *Core) stepCopied(r *Repair) {
 	}
 }
 
+// begin begins a segment, unless one is unfinished.
+func (p *copier) begin(log *storage.Log) (err error) {
+	if p.writer != nil {
+		return nil
+	}
+	if p.writer, err = p.open(log, p.finished); err != nil {
+		return fmt.Errorf("copy entries after %d: %w", p.finished, err)
+	}
+	return nil
+}
+
 // write writes entries that another member has stored.
 func (p *copier) write(log *storage.Log, s *storage.Stored) (err error) {
-	if p.writer == nil {
-		if p.writer, err = p.open(log, p.finished); err != nil {
-			return fmt.Errorf("copy entries after %d: %w", p.finished, err)
-		}
+	if err := p.begin(log); err != nil {
+		return err
 	}
 	end := s.Upto
 	if s.Through >= p.end.Index {

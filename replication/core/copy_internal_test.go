@@ -65,3 +65,27 @@ func TestCopyOfManyOffsets(t *testing.T) {
 	require.Equal(t, p.end, to.LastPlace())
 	require.Len(t, to.Sealed(), 2)
 }
+
+// If the damage was transient, the cleaner can rewrite the segment just as its repair begins. The repair must not undo that.
+func TestRepairKeepsOnlyCurrentEntries(t *testing.T) {
+	ex := executor.NewManual(time.Unix(1, 0))
+	log, err := storage.Open("log", storage.Options{FS: vfs.NewMem(), Executor: ex, ManualCommit: true})
+	require.NoError(t, err)
+	body := batch.Append(nil, []batch.Record{{Value: []byte("v")}}, 1)
+	for index := uint64(1); index <= 2; index++ {
+		require.NoError(t, log.WriteEntries(storage.NewEntry(index, 1, storage.KindData, body)))
+		require.NoError(t, log.Commit(index))
+		_, err = log.Roll()
+		require.NoError(t, err)
+	}
+	ex.Advance(0)
+	p := &copier{end: log.Sealed()[0].Last, open: func(log *storage.Log, _ uint64) (*storage.SegmentWriter, error) {
+		require.NoError(t, log.Clean(0, 1, func(uint64, batch.Row, []byte) ([]byte, error) { return nil, nil }))
+		w, _, err := log.Replace(1)
+		return w, err
+	}}
+	_, err = p.keep(log, 0)
+	require.NoError(t, err)
+	_, _, err = log.Read(0)
+	require.ErrorIs(t, err, storage.ErrNoRecord)
+}

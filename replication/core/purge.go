@@ -52,6 +52,6 @@ func (c *Core) startEmpty() {
 func (c *Core) stopRaft() {
 	c.completeAll(ErrQuorumFailed)
 	c.dropCopier()
-	c.repairs = repairs{repaired: c.repairs.repaired, failed: c.repairs.failed}
+	c.repairs = repairs{repaired: c.repairs.repaired, failed: c.repairs.failed, writing: c.repairs.writing}
 	c.role, c.rn, c.raft = raft.StateFollower, nil, nil
 }

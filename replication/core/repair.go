@@ -95,8 +95,8 @@ type repairJob struct {
 	err     error // of the last step that has failed
 
 	// The rest is for replacing segments.
-	last       uint64 // index at which the damaged segment ends
-	watermarks watermark.Repair
+	damagedIndex uint64 // of an entry in the damaged segment
+	watermarks   watermark.Repair
 }
 
 // postponed is damage that could not be repaired. The node ignores it for some time: until is the tick at which this
@@ -119,6 +119,17 @@ type repairs struct {
 	checkpoint uint64
 	// held has one damaged place of each segment whose replacement waits for the upload.
 	held []*storage.CorruptionError
+	// writing belongs to the running step that writes a replacement, or is nil. Such a step continues if stopRaft ends its job.
+	writing *watermark.Repair
+}
+
+// unfinished returns the repair that can still add records to the log, or nil. Steps run in order, so a new job admits no entries while
+// the step of an earlier one is running.
+func (r *repairs) unfinished() *watermark.Repair {
+	if r.writing == nil && r.current != nil {
+		return &r.current.watermarks
+	}
+	return r.writing
 }
 
 // add adds damage that was found at this tick, unless it is known.
@@ -150,7 +161,7 @@ func (c *Core) startRepair() {
 	if c.repairs.current != nil || len(c.repairs.waiting) == 0 {
 		return
 	}
-	c.repairs.current = &repairJob{damage: c.repairs.waiting[0], watermarks: watermark.NewRepair()}
+	c.repairs.current = &repairJob{damage: c.repairs.waiting[0]}
 	c.repairs.waiting = slices.Delete(c.repairs.waiting, 0, 1)
 	c.issueRepair(&Repair{damage: c.repairs.current.damage})
 }

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"errors"
 	"math"
 	"slices"
 
@@ -14,9 +15,7 @@ import (
 
 // replaceDamaged replaces the segment with a damaged entry.
 func (c *Core) replaceDamaged(index uint64) {
-	if s, ok := c.log.SealedFrom(index); ok {
-		c.repairs.current.last = s.Last.Index
-	}
+	c.repairs.current.damagedIndex = index
 	c.replaceSegment(index)
 }
 
@@ -111,9 +110,17 @@ func (c *Core) awaitedByRepairs() uint64 {
 	return last
 }
 
+// errMerged says that the segment to replace has become part of a larger one. A replacement with only the planned entries would
+// look like a cleaned segment, and silently drop the others.
+var errMerged = errors.New("the cleaner has merged the segment with another one")
+
 // replaceSegment replaces the segment with an entry, and then the following ones up to the damaged one.
 func (c *Core) replaceSegment(index uint64) {
 	job, members := c.repairs.current, c.repairSources()
+	if job.damagedIndex <= c.log.Origin().Index { // retention has removed the damage, and SealedFrom would find a healthy segment
+		c.endRepair()
+		return
+	}
 	s, ok := c.log.SealedFrom(index)
 	if !ok || len(members) == 0 {
 		c.postponeRepair()
@@ -123,13 +130,17 @@ func (c *Core) replaceSegment(index uint64) {
 		members = slices.Insert(members, 0, c.cfg.Self)
 	}
 	c.copier = &copier{
-		after: s.Before.Index, finished: s.Before.Index, end: s.Last, size: math.MaxInt64, members: members,
+		after: s.Before.Index, finished: s.Before.Index, end: s.Last, size: math.MaxInt64, members: members, job: job,
 		open: func(log *storage.Log, after uint64) (*storage.SegmentWriter, error) {
-			w, _, err := log.Replace(after + 1)
+			w, now, err := log.Replace(after + 1)
+			if err == nil && (now.Before != s.Before || now.Last != s.Last) {
+				w.Discard()
+				return nil, errMerged
+			}
 			return w, err
 		},
 		ended: func() {
-			if s.Last.Index < job.last {
+			if s.Last.Index < job.damagedIndex {
 				c.replaceSegment(s.Last.Index + 1)
 				return
 			}
@@ -170,17 +181,13 @@ func (c *Core) admit(m *Message) bool {
 	return admission == watermark.Write
 }
 
-// stepReplaced is called after each step that has written to the new segment.
-func (c *Core) stepReplaced(job *repairJob, err error) {
-	if err != nil {
-		job.err = err
-	}
-	c.watermarks.NoteWritten(&job.watermarks)
-}
-
 // keep writes the entries after an index that the node's own log has, up to the next damaged one. It returns them, or nil
 // if it can read none.
 func (p *copier) keep(log *storage.Log, after uint64) (*storage.Stored, error) {
+	// The writer comes first, because it fails if the cleaner rewrites the segment, and so cannot bring back what the cleaner removes.
+	if err := p.begin(log); err != nil {
+		return nil, err
+	}
 	s, lease, err := log.ReadStored(after, p.end.Index, maxCopyBytes)
 	if err == nil && len(s.Bytes) > 0 {
 		s.Bytes, err = lease.Append(nil, s.Bytes) // the disk may fail to read them again

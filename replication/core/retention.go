@@ -78,11 +78,7 @@ type Expiry struct {
 
 // Clean records the report of the node's cleaner. The cleaner must know each earlier [Output.Replaced].
 func (c *Core) Clean(r Cleaned) (e Expiry) {
-	var repair *watermark.Repair
-	if job := c.repairs.current; job != nil {
-		repair = &job.watermarks
-	}
-	c.watermarks.NoteProgress(c.view(), r.Progress, repair, c.st.target.Index > 0)
+	c.watermarks.NoteProgress(c.view(), r.Progress, c.repairs.unfinished(), c.st.target.Index > 0)
 	wants := r.Wanted > c.retention.Wanted
 	c.retention.Needs = r.Needs
 	if wants && c.err == nil {

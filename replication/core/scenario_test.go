@@ -87,6 +87,11 @@ type testNode struct {
 
 	mayBootstrap func() bool // core.Config.MayBootstrap
 	truncations  []core.Truncation
+
+	repairs      []*core.Repair // steps that are not done yet
+	pauseRepairs func() bool    // nil: never
+	pauseLoads   bool           // responses with cleaned entries wait in unloaded
+	unloaded     []*core.Message
 }
 
 func (s *cluster) printf(format string, args ...any) { fmt.Fprintf(&s.out, format, args...) }
@@ -232,6 +237,10 @@ func (n *testNode) settle() (busy bool) {
 	for n.core != nil {
 		out := n.core.Ready()
 		for _, m := range out.Messages {
+			if n.pauseLoads && m.Kind == core.KindStored {
+				n.unloaded = append(n.unloaded, m)
+				continue
+			}
 			if m.NeedsLoad() {
 				m = n.load(m)
 			}
@@ -256,11 +265,15 @@ func (n *testNode) settle() (busy bool) {
 		}
 		n.outcomes = append(n.outcomes, out.Outcomes...)
 		n.truncations = append(n.truncations, out.Truncations...)
-		for _, r := range out.Repairs {
+		worked := len(out.Messages)+len(out.Appends) > 0
+		n.repairs = append(n.repairs, out.Repairs...)
+		for len(n.repairs) > 0 && (n.pauseRepairs == nil || !n.pauseRepairs()) {
+			r := n.repairs[0]
+			n.repairs = n.repairs[1:]
 			r.Do(n.log)
 			n.core.Repaired(r)
+			worked = true
 		}
-		worked := len(out.Messages)+len(out.Appends)+len(out.Repairs) > 0
 		for n.begun < len(n.writes) && (n.begun == 0 || !n.writes[n.begun].Exclusive()) {
 			require.NoError(n.t, n.writes[n.begun].Begin(n.log))
 			n.begun++

@@ -95,12 +95,13 @@ type View struct {
 }
 
 // PermittedTombstones returns the index up to which the cluster permits a node with this durable state to remove the tombstones of a topic.
-// aged is the value that v.Tombstones had when the topic's delete.retention.ms began to count. [Compacted.Removable] adds the node's own condition.
+// aged is the value that v.Tombstones had when the topic's delete.retention.ms began to count. [Compacted.Removable] adds the cleaner's own condition.
 func (v View) PermittedTombstones(durable State, aged uint64) uint64 {
 	if durable.UsedRaise < v.LastRaise.Index {
 		return 0 // after a crash, the node would not know that tombstones are missing
 	}
-	return min(aged, v.Tombstones)
+	// Only the saved Compacted allows for the old records that an unfinished repair has admitted, but has not written yet.
+	return min(aged, v.Tombstones, durable.Compacted.In(v.Epoch))
 }
 
 // MayClean reports whether a cleaner with this progress may run on a log that ends at index last. While the catalog replays entries from

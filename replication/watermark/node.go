@@ -10,6 +10,8 @@ type State struct {
 	MetRaise uint64
 	// Tiered is the index of the last entry with objects whose batches may have left the files.
 	Tiered uint64
+
+	setbacks uint64 // grows when Compacted falls or the log is emptied; the state file does not have it
 }
 
 // BootstrapState returns the state of the first node of a new cluster, whose log has no aborted batches of forgotten ranges. The node
@@ -57,12 +59,12 @@ func (n *Node) NoteProgress(v View, p Progress, repair *Repair, transferring boo
 		p.Compacted.Index = min(p.Compacted.Index, n.replacedFrom-1)
 	}
 	if repair != nil {
-		p.Compacted.Index = min(p.Compacted.Index, repair.compacted)
+		p.Compacted.Index = min(p.Compacted.Index, repair.limit(p.Compacted.Epoch))
 	}
 	if p.Compacted.Epoch != n.current.Compacted.Epoch { // this is the last chance to use the old progress
 		n.noteMetRaise(v)
 	}
-	n.current.Compacted = p.Compacted
+	n.setCompacted(p.Compacted)
 
 	receiving := n.replacedFrom > 0 || repair != nil || transferring
 	if !receiving && !n.Outdated(v) { // the cleaner of an outdated log cannot recognize all aborted batches
@@ -78,9 +80,16 @@ func (n *Node) TakeReplaced() uint64 {
 	return index
 }
 
+func (n *Node) setCompacted(c Compacted) {
+	if c.Index < n.current.Compacted.Index {
+		n.current.setbacks++
+	}
+	n.current.Compacted = c
+}
+
 // lowerCompacted is called when the log gets entries that are compacted only up to this index.
 func (n *Node) lowerCompacted(index uint64) {
-	n.current.Compacted.Index = min(n.current.Compacted.Index, index)
+	n.setCompacted(Compacted{min(n.current.Compacted.Index, index), n.current.Compacted.Epoch})
 	if n.replacedFrom == 0 || index < n.replacedFrom {
 		n.replacedFrom = index + 1
 	}
@@ -133,6 +142,7 @@ func (n *Node) BeginSave(v View, durableIndex uint64) State {
 func (n *Node) BeginReset(v View, durableIndex, after uint64) State {
 	n.current = n.caughtUp(v, durableIndex)
 	n.lowerCompacted(after)
+	n.current.setbacks++
 	n.current.MetRaise = 0
 	n.current.Purged = max(n.current.Purged, after)
 	n.saving = n.current
@@ -152,6 +162,9 @@ func (n *Node) ResumeAlone(v View, last uint64) (durable State, ok bool) {
 	s := &n.current
 	if last < s.Tiered {
 		return State{}, false
+	}
+	if s.Compacted.Index > last {
+		n.lowerCompacted(last)
 	}
 	s.UsedRaise = min(s.UsedRaise, last)
 	s.MetRaise = min(s.MetRaise, last)

@@ -3,15 +3,25 @@ package watermark
 import "math"
 
 // Repair has the watermarks of a repair that replaces a damaged segment with cleaned entries from several nodes. It is not saved:
-// after a crash, the node has either the old segment or the new one, and its saved state is true of both.
+// after a crash, the node has either the old segment or the new one, and its saved state is true of both. The zero value
+// is a repair that has just begun.
 type Repair struct {
-	compacted uint64 // the admitted entries of other nodes are compacted up to this index
+	admitted  bool      // it has admitted entries of other nodes
+	compacted Compacted // of these entries
 	// fromStartAt is the raise at which the node began to replace all earlier segments too, or 0.
 	fromStartAt uint64
 }
 
-// NewRepair returns a repair that has admitted no entries yet.
-func NewRepair() Repair { return Repair{compacted: math.MaxUint64} }
+// limit returns the highest value of Compacted that is true of the admitted entries in an epoch.
+func (r *Repair) limit(epoch uint64) uint64 {
+	switch {
+	case !r.admitted:
+		return math.MaxUint64
+	case r.compacted.Epoch < epoch: // the sender had skipped a topic that is compacted now
+		return 0
+	}
+	return r.compacted.Index
+}
 
 // MayKeepOwnEntries reports whether the new segment may have undamaged entries of the old one.
 func (r *Repair) MayKeepOwnEntries() bool { return r.fromStartAt == 0 }
@@ -47,21 +57,34 @@ func (n *Node) Admit(v View, r *Repair, from Source, after, through uint64) Admi
 	needsTombstonesAfter := max(n.current.Compacted.In(v.Epoch), after)
 	missingTombstonesUpTo := min(v.LastRaise.Tombstones, through)
 	if r.fromStartAt == 0 && n.Behind(v) && needsTombstonesAfter < missingTombstonesUpTo {
-		*r = NewRepair()
-		r.fromStartAt = from.Raise
+		*r = Repair{fromStartAt: from.Raise}
 		return ReplaceFromStart
 	}
-	if compacted := max(from.Compacted.Index, after); compacted < r.compacted {
-		r.compacted = compacted
-		n.lowerCompacted(compacted)
-		return SaveFirst
+	offered := max(from.Compacted.Index, after)
+	mix := Compacted{min(offered, r.limit(v.Epoch)), v.Epoch}
+	if r.admitted && mix == r.compacted {
+		return Write
 	}
-	return Write
+	r.admitted, r.compacted = true, mix
+	n.allowFor(v, r)
+	return SaveFirst
 }
 
-// NoteWritten is called after each write to the new segment, because the cleaner may have compacted the old one since [Node.Admit].
-func (n *Node) NoteWritten(r *Repair) {
-	if r.compacted < math.MaxUint64 {
-		n.lowerCompacted(r.compacted)
+// NoteWritten is called after each write to the new segment, even if the repair was abandoned during the write. The cleaner may
+// have compacted the old segment since [Node.Admit].
+func (n *Node) NoteWritten(v View, r *Repair) {
+	if r.admitted {
+		n.allowFor(v, r)
 	}
+}
+
+// allowFor lowers Compacted to that of the admitted entries. That may be 0 in a new epoch, so it first records a raise that
+// the node has met.
+func (n *Node) allowFor(v View, r *Repair) {
+	n.noteMetRaise(v)
+	if !v.Complete { // the catalog was emptied, so the cleaner may be in a later epoch than the view
+		n.lowerCompacted(0)
+		return
+	}
+	n.lowerCompacted(r.limit(v.Epoch))
 }

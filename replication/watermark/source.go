@@ -12,6 +12,8 @@ type Source struct {
 	Forgotten uint64
 	// Tiered is that of the sender's durable state, from after it read the entries.
 	Tiered uint64
+
+	setbacks uint64 // of the sender when it made the offer; it is not sent
 }
 
 // Offer is called before the node reads cleaned entries for another node. It returns false if the node must not send any.
@@ -24,6 +26,7 @@ func (n *Node) Offer(v View) (Source, bool) {
 		Raise:     v.LastRaise.Index,
 		Decided:   n.current.Purged,
 		Forgotten: v.Forgotten,
+		setbacks:  n.current.setbacks,
 	}, true
 }
 
@@ -31,11 +34,12 @@ func (n *Node) Offer(v View) (Source, bool) {
 func (n *Node) knowsUsedRaise(v View) bool { return v.Complete && v.Applied >= n.current.UsedRaise }
 
 // Confirm completes an offer after the sender has read the entries, and has left out the aborted batches up to index decided. v and
-// durable must be from after the read. It returns false if the entries must not be sent, because the cleaner may have used a later raise.
+// durable must be from after the read. It returns false if the entries must not be sent, because the cleaner may have used a later raise,
+// or because the sender's own repair or state transfer may have changed them.
 func (s *Source) Confirm(v View, durable State, decided uint64) bool {
 	s.Decided = max(s.Decided, decided)
 	s.Tiered = durable.Tiered
-	return v.LastRaise.Index == s.Raise
+	return v.Complete && v.LastRaise.Index == s.Raise && durable.setbacks <= s.setbacks
 }
 
 // KeepsPurged reports whether the node can accept entries up to index through without breaking its promise of Purged.

@@ -1,0 +1,147 @@
+package core_test
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// In the tests of this file, other things happen in the middle of a repair, as they can on a real node.
+
+// A node that is behind replaces one segment after the other, while its cleaner merges two of them.
+func TestMergeDuringRepairLosesNothing(t *testing.T) {
+	h := startForgetful(t)
+	h.tick(nil, 20)
+	h.cleanLeader()
+	h.away.rewrite(h.limits().Clean)
+	second := h.away.log.Sealed()[1]
+	require.Less(t, second.Last.Index, h.tombstone)
+	h.away.corrupt(h.tombstone, false)
+	merged := false
+	h.intercept = func(m *core.Message) bool {
+		if m.Kind == core.KindCopy && m.LastIndex == second.Last.Index && !merged {
+			keep := func(_ uint64, _ batch.Row, body []byte) ([]byte, error) { return body, nil }
+			require.NoError(t, h.away.log.Clean(h.away.log.Origin().Index, second.Last.Index, keep))
+			merged = true
+		}
+		return false
+	}
+	h.heal()
+	require.True(t, merged)
+	require.True(t, slices.Contains(h.away.records(), "kept:1"), "a live record is lost")
+	require.NotContains(t, h.away.records(), "gone:3")
+}
+
+// deletion is a history with a value and its tombstone, between many records of a topic that is not compacted. Only node 3 has compacted
+// its log, so no tombstone may go yet.
+type deletion struct {
+	*history
+	neighbour, tombstone uint64 // indexes; the neighbour is just before the value
+}
+
+func startDeletion(t *testing.T) *deletion {
+	h := &deletion{history: startHistory(t, compacted...)}
+	h.neighbour = h.put(0, "neighbour", make([]byte, 500))
+	h.put(1, "gone", []byte("old"))
+	h.pad(80)
+	h.tombstone = h.put(1, "gone", nil)
+	h.pad(160)
+	h.away.clean()
+	h.tick(nil, 20)
+	require.NotContains(t, h.away.records(), "gone:3")
+	return h
+}
+
+func (h *deletion) pad(records int) {
+	for range records {
+		h.put(0, "other", make([]byte, 500))
+		h.tick(nil, 1)
+	}
+}
+
+// beginSlowRepair makes node 3 repair the neighbour. The step that writes the old value does not finish, and the cleaner runs meanwhile.
+func (h *deletion) beginSlowRepair() {
+	n, admitted := h.away, false
+	n.pauseRepairs = func() bool {
+		admitted = admitted || n.core.Watermarks().Current().Compacted.Index < h.tombstone
+		return admitted
+	}
+	n.corrupt(h.neighbour, false)
+	h.scrub(n)
+	require.Len(h.t, n.repairs, 1)
+	n.clean()
+}
+
+// requireStaysDeleted goes on until no node has the tombstone.
+func (h *deletion) requireStaysDeleted() {
+	h.intercept, h.away.pauseRepairs = nil, nil
+	h.tick(nil, 100)
+	require.Empty(h.t, h.away.damage())
+	h.until(func() bool { return !h.anyHas("gone:0") }, func() { h.cleanAll(h.nodes) })
+	require.False(h.t, h.anyHas("gone:3"), "the deleted key is back")
+}
+
+// The leader raises the limit for tombstones because of a report from before the repair. (Found by the model of package watermark.)
+func TestRaiseDuringRepair(t *testing.T) {
+	h := startDeletion(t)
+	h.intercept = func(m *core.Message) bool { return m.Kind == core.KindReport && m.From == h.away.id }
+	h.beginSlowRepair()
+	h.until(func() bool { return h.limits().Tombstones > h.tombstone }, func() { h.cleanAll(h.others) })
+	h.pad(20)
+	h.away.clean()
+	h.requireStaysDeleted()
+}
+
+// A state transfer ends the repair, but the step that is running still replaces the segment.
+func TestTransferDuringRepair(t *testing.T) {
+	h := startDeletion(t)
+	h.beginSlowRepair()
+	h.leaveBehind(func() {
+		h.pad(20)
+		h.led.rewrite(h.limits().Clean)
+	})
+	h.tick(nil, 20)
+	require.Equal(t, core.RoleJoining, h.away.core.Status().Role)
+	h.away.reportCleaned()
+	assert.Less(t, h.away.core.Watermarks().Current().Compacted.Index, h.tombstone, "the old value is about to return")
+	h.requireStaysDeleted()
+}
+
+// The sender gets the old value back from a third node after it has said how far it has compacted, and before it reads the entries.
+func TestSenderIsRepairedBeforeItReads(t *testing.T) {
+	h := startDeletion(t)
+	h.led.clean()
+	h.led.pauseLoads = true
+	for _, n := range []*testNode{h.away, h.led} {
+		n.corrupt(h.neighbour, false)
+		h.scrub(n)
+	}
+	require.Contains(t, h.led.records(), "gone:3")
+	require.Len(t, h.led.unloaded, 1)
+	h.led.pauseLoads = false
+	h.net = append(h.net, h.led.load(h.led.unloaded[0]))
+	h.requireStaysDeleted()
+}
+
+// Retention removes the damaged segment while the node waits for a copy. The next segment may not even be uploaded yet.
+func TestExpiryDuringRepair(t *testing.T) {
+	h := startHistory(t)
+	damaged := h.put(1, "k", make([]byte, 500))
+	h.fill(150)
+	n := h.away
+	n.corrupt(damaged, false)
+	h.intercept = func(m *core.Message) bool {
+		if m.Kind == core.KindFetch {
+			require.NoError(t, n.log.TruncatePrefix(n.log.Sealed()[0].Last.Index+1))
+		}
+		return false
+	}
+	h.heal()
+	require.Greater(t, n.log.Origin().Index, damaged)
+	require.False(t, n.log.Sealed()[0].Cleaned, "the repair has replaced a healthy segment")
+}
