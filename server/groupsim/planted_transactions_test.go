@@ -21,7 +21,7 @@ func withTransactionBug(bug string) func(sim.MachineConfig) sim.Groups {
 	return func(c sim.MachineConfig) sim.Groups {
 		switch bug {
 		case "producer survives restore":
-			c.Catalog = catalog.New(1, catalog.DefaultPolicy) // its founding never changes
+			c.Catalog = catalog.New(1, catalog.DefaultPolicy).Reader() // its founding never changes
 		case "timeout ignores election":
 			c.Elected = time.Unix(0, 0)
 		case "timeout too late":
