@@ -49,7 +49,7 @@ type table interface {
 	reset(from *origin)
 	// add checks an entry, and remembers its effects. It ignores entries of other tables. After an error, the catalog truncates the entry.
 	add(e *entry) error
-	// commit shows the effects of the entries up to an index to readers. Only the last of them can be a barrier: see entry.barrier.
+	// commit shows the effects of the entries up to an index to readers. Only the last of them can be a boundary: see entry.boundary.
 	commit(index uint64)
 	// truncate forgets the effects of the uncommitted entries from an index on.
 	truncate(index uint64)
@@ -112,7 +112,7 @@ func New(maxPartitions int, defaults Policy) *Catalog {
 	return c
 }
 
-// Reader returns the view of the committed entries. It is always the same, also after a reset, and any goroutine may ask for it.
+// Reader returns the view of the committed entries. The view stays valid after a reset. Any goroutine may call this method.
 func (c *Catalog) Reader() *Reader { return &c.reader }
 
 // SetDurable tells readers which watermarks of the node survive a crash. Until the first call, the catalog assumes that the log
@@ -163,8 +163,8 @@ func (c *Catalog) Add(e *storage.Entry, offset uint64) error {
 	for i := 0; err == nil && i < len(c.all); i++ {
 		err = c.all[i].add(&c.entry)
 	}
-	if c.entry.barrier {
-		c.log.barriers.push(e.Index)
+	if c.entry.boundary {
+		c.log.boundaries.push(e.Index)
 	}
 	c.entry.release()
 	if err != nil {
@@ -230,7 +230,7 @@ func (c *Catalog) Commit(index uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for {
-		step := min(index, c.log.nextBarrier())
+		step := min(index, c.log.nextBoundary())
 		for _, t := range slices.Backward(c.all) {
 			t.commit(step)
 		}

@@ -46,9 +46,9 @@ type entry struct {
 	enablesCompaction bool              // for an existing topic
 	deletedSlots      map[uint32]uint32 // by partition: see slot
 
-	// barrier says that a table has recorded an effect other than a batch. All tables commit such an entry before any of them
+	// boundary says that a table has recorded an effect other than a batch. All tables commit such an entry before any of them
 	// commits a later one, so the result does not depend on how many entries a node commits at once.
-	barrier bool
+	boundary bool
 }
 
 // trackedBatch is a batch that has a producer id, or markers of transactions.

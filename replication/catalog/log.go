@@ -14,11 +14,11 @@ var (
 type logTable struct {
 	waiters *waiters
 
-	next     uint64        // index of the next entry
-	applied  uint64        // index of the last committed one
-	grown    int64         // see Catalog.Grown
-	barriers queue[uint64] // indexes of the uncommitted entries with entry.barrier
-	state    versioned[logState]
+	next       uint64        // index of the next entry
+	applied    uint64        // index of the last committed one
+	grown      int64         // see Catalog.Grown
+	boundaries queue[uint64] // indexes of the uncommitted entries with entry.boundary
+	state      versioned[logState]
 }
 
 type logState struct {
@@ -81,8 +81,8 @@ func (t *logTable) addPart(e *entry) {
 
 func (t *logTable) commit(index uint64) {
 	t.applied = max(t.applied, min(index, t.next-1))
-	for t.barriers.len() > 0 && *t.barriers.front() <= index {
-		t.barriers.popFirst()
+	for t.boundaries.len() > 0 && *t.boundaries.front() <= index {
+		t.boundaries.popFirst()
 	}
 	wasComplete := t.complete()
 	t.state.commit(index)
@@ -93,8 +93,8 @@ func (t *logTable) commit(index uint64) {
 
 func (t *logTable) truncate(index uint64) {
 	t.next = min(t.next, index)
-	for t.hasBarrierFrom(index) {
-		t.barriers.popLast()
+	for t.hasBoundaryFrom(index) {
+		t.boundaries.popLast()
 	}
 	t.state.truncate(index)
 }
@@ -106,16 +106,16 @@ func (t *logTable) checkpointBytes() int { return 0 }
 // complete reports whether the catalog is complete for readers.
 func (t *logTable) complete() bool { return t.state.committed.complete }
 
-// nextBarrier returns the index of the first uncommitted barrier, or math.MaxUint64.
-func (t *logTable) nextBarrier() uint64 {
-	if t.barriers.len() == 0 {
+// nextBoundary returns the index of the first uncommitted boundary, or math.MaxUint64.
+func (t *logTable) nextBoundary() uint64 {
+	if t.boundaries.len() == 0 {
 		return math.MaxUint64
 	}
-	return *t.barriers.front()
+	return *t.boundaries.front()
 }
 
-func (t *logTable) hasBarrierFrom(index uint64) bool {
-	return t.barriers.len() > 0 && *t.barriers.back() >= index
+func (t *logTable) hasBoundaryFrom(index uint64) bool {
+	return t.boundaries.len() > 0 && *t.boundaries.back() >= index
 }
 
 // Keep returns the index of the first entry from which the catalog can be built again: the beginning of the newest

@@ -100,7 +100,7 @@ func (t *objectTable) commit(index uint64) {
 	t.additions.commit(index, func(objects *[]Object) {
 		for _, o := range *objects {
 			if !t.hasExpired(&o) { // a checkpoint can repeat an object that a sweep has just forgotten
-				t.record(o, t.log.complete())
+				t.record(o)
 			}
 		}
 	})
@@ -239,7 +239,8 @@ func (t *objectTable) addObjects(e *entry) error {
 }
 
 // record adds an object unless it is known, because checkpoints repeat objects. A complete catalog adds objects only at the end of a list.
-func (t *objectTable) record(o Object, complete bool) {
+func (t *objectTable) record(o Object) {
+	complete := t.log.complete()
 	l := t.byPartition[o.Partition]
 	at := len(l) - len(l.From(o.First))
 	if at < len(l) && !complete && l[at].TieredID == o.TieredID { // the catalog has ignored sweeps, and no reader has the list

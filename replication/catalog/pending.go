@@ -10,9 +10,9 @@ type effect[T any] struct {
 	value T
 }
 
-// push adds an effect of an entry, which thereby becomes a barrier. The result is valid until the next push.
+// push adds an effect of an entry, which thereby becomes a boundary. The result is valid until the next push.
 func (l *effects[T]) push(e *entry, value T) *T {
-	e.barrier = true
+	e.boundary = true
 	l.queue.push(effect[T]{e.Index, value})
 	return &l.queue.back().value
 }

@@ -222,7 +222,7 @@ func (t *topicTable) truncate(index uint64) {
 		b.partition.bytes -= b.bytes
 		t.batches.popLast()
 	}
-	if !t.log.hasBarrierFrom(index) {
+	if !t.log.hasBoundaryFrom(index) {
 		return // there were only batches
 	}
 	for _, edit := range t.edits.truncate(index) {

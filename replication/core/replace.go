@@ -184,7 +184,7 @@ func (c *Core) admit(m *Message) bool {
 // keep writes the entries after an index that the node's own log has, up to the next damaged one. It returns them, or nil
 // if it can read none.
 func (p *copier) keep(log *storage.Log, after uint64) (*storage.Stored, error) {
-	// The writer comes first, because it fails if the cleaner rewrites the segment, and so cannot bring back what the cleaner removes.
+	// Open the writer before reading. If the cleaner then rewrites the segment, the writer fails instead of restoring removed records.
 	if err := p.begin(log); err != nil {
 		return nil, err
 	}

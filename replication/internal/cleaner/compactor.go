@@ -23,7 +23,8 @@ type compactor struct {
 	// unknownTombstones says that last.tombstones is incomplete, after a restart or a repair.
 	unknownTombstones bool
 	runs              int // calls of Run since the last compaction began
-	// work is the number of bytes that compaction has read in this run, after decompression. The other two are earlier values of it.
+	// work is the number of bytes that compaction has read in this run, after decompression. workAtPause and workAtQuickRound
+	// are its values after the last pause and the last quick round.
 	work, workAtPause, workAtQuickRound int64
 	// waitingTombstone is the index of a tombstone that has been above the cluster's limit since the time waitingSince, or 0.
 	waitingTombstone uint64

@@ -314,6 +314,6 @@ func (v *inventory) resolve(s *storage.Segment, t *tally) error {
 // mayFreeSpace reports whether disk space is short, and compacting a sealed segment at once may free some. So commits of offsets go on
 // with a full disk. Batches must be most of the segment, or the checkpoint that it needs could itself fill the next one.
 func (v *inventory) mayFreeSpace(s *storage.Segment) bool {
-	at := v.known[span{s.Before.Index, s.Last.Index}]
+	at := v.known[spanOf(s)]
 	return v.urgent && at.compact && at.live > s.Bytes/2
 }
