@@ -506,9 +506,7 @@ func (n *Node) logConflicts(out *core.Output) {
 
 // startRepairs starts the steps of repairs, and logs the repairs that have ended.
 func (n *Node) startRepairs(out *core.Output) {
-	if out.Replaced > 0 {
-		n.cleaner.Replaced(out.Replaced)
-	}
+	n.cleaner.Replaced(out.Replaced)
 	for _, r := range out.Repairs {
 		n.repairSteps = append(n.repairSteps, r)
 		if len(n.repairSteps) == 1 {

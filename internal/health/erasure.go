@@ -1,6 +1,7 @@
 package health
 
 import (
+	"cmp"
 	"fmt"
 	"path"
 	"slices"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
 )
 
 // erasure returns what keeps removed records on the disks of the nodes.
@@ -24,8 +26,13 @@ func (c *Cluster) erasure() (found []Problem) {
 		}
 		if e.TombstoneSeconds > 0 {
 			wait := max(time.Duration(e.TombstoneSeconds)*time.Second, time.Second)
-			add("node %d: tombstones, with their keys, have waited for %s until all nodes have compacted all topics: %s",
+			add("node %d: tombstones, with their keys, have waited for %s until all nodes have compacted their topic: %s",
 				n.ID, units.Duration(wait), c.tombstoneCause(e.TombstoneSeconds))
+		}
+		for _, t := range e.SlowTopics {
+			if t.Reason != api.SlowManyKeys || e.OverdueSeconds > 0 { // a large topic is no problem as long as it keeps its deadline
+				add("node %d: topic %q %s", n.ID, t.Name, cmp.Or(slowTopicProblems[t.Reason], "is hard to compact: see the server's log"))
+			}
 		}
 		if e.BackupHolds {
 			add("node %d: a backup in progress keeps the files of removed records open: let it finish, or end it", n.ID)
@@ -37,6 +44,13 @@ func (c *Cluster) erasure() (found []Problem) {
 		}
 	}
 	return found
+}
+
+// slowTopicProblems continues a sentence about a topic, by api.SlowTopic.Reason.
+var slowTopicProblems = map[string]string{
+	api.SlowStuck:    "has a compressed batch that compaction cannot rewrite, so its later tombstones stay: overwrite or delete all keys of that batch, which the server's log names",
+	api.SlowExpands:  "is expensive to compact, because its batches grow more than 32-fold when they are decompressed: check its producers, or delete the topic",
+	api.SlowManyKeys: "is expensive to compact, because its keys do not fit into memory: raise --max-memory, or the topic's max.compaction.lag.ms",
 }
 
 // oldDirectoryProblem says what to do with a former log. Its name begins with the reason why it was replaced.
@@ -55,6 +69,8 @@ func (c *Cluster) delayCause(n *Node) string {
 		return fmt.Sprintf("it cannot clean its log (%s): free disk space, or repair the damage", e.Obstacle)
 	case !e.Waiting && c.openFor(e.OverdueSeconds):
 		return transactionCause
+	case !e.Waiting && len(e.SlowTopics) > 0:
+		return fmt.Sprintf("see the problem with topic %q", e.SlowTopics[0].Name)
 	case !e.Waiting:
 		return "it is still cleaning: if this lasts, raise segment.ms and max.compaction.lag.ms of large topics, or use a faster disk"
 	case c.Leader == nil:
@@ -86,7 +102,7 @@ func (c *Cluster) tombstoneCause(seconds float64) string {
 	if c.openFor(seconds) {
 		return transactionCause
 	}
-	return "lower min.compaction.lag.ms of the topics that have it, or repair damaged segments"
+	return "repair damaged segments, or lower min.compaction.lag.ms, which delays other topics if more than 64 topics have it"
 }
 
 // absent lists the nodes that are down or lag, for a sentence that continues after "node". It returns "" without a leader.

@@ -108,6 +108,8 @@ type ErasureStatus struct {
 	// TombstoneSeconds is how long tombstones, which contain keys, have waited until all nodes have compacted past them. It is 0
 	// until that is longer than the default of max.compaction.lag.ms.
 	TombstoneSeconds float64 `json:"tombstone_seconds,omitempty"`
+	// SlowTopics has up to ten topics whose records make compaction expensive or impossible. They do not delay other topics.
+	SlowTopics []SlowTopic `json:"slow_topics,omitempty"`
 	// RetentionDisputed says that the server leads, and does not apply a retention flag because no majority of the nodes has confirmed it.
 	RetentionDisputed bool `json:"retention_disputed,omitempty"`
 	// BackupHolds says that a backup in progress keeps files open that the server has removed.
@@ -115,6 +117,20 @@ type ErasureStatus struct {
 	// OldDirectories are former data directories that a restore, a salvage or damage has put aside.
 	OldDirectories []string `json:"old_directories,omitempty"`
 }
+
+// SlowTopic is a topic that is hard to compact.
+type SlowTopic struct {
+	Name string `json:"name"`
+	// Reason is SlowStuck, SlowExpands or SlowManyKeys.
+	Reason string `json:"reason"`
+}
+
+// The values of [SlowTopic.Reason].
+const (
+	SlowStuck    = "stuck"     // a compressed batch cannot be rewritten
+	SlowExpands  = "expands"   // its batches grow very much when they are decompressed
+	SlowManyKeys = "many_keys" // it has several times as many new keys as fit into memory
+)
 
 // BucketStatus describes the continuous backup.
 type BucketStatus struct {

@@ -72,8 +72,8 @@ type tables struct {
 	mu sync.RWMutex
 
 	log          logTable
-	topics       topicTable
 	clock        clockTable
+	topics       topicTable
 	objects      objectTable
 	transactions transactionTable
 	producers    producerTable
@@ -99,11 +99,11 @@ type Catalog struct {
 func New(maxPartitions int, defaults Policy) *Catalog {
 	c := &Catalog{}
 	c.log = logTable{waiters: &c.waiters}
-	c.topics = topicTable{mu: &c.mu, log: &c.log, waiters: &c.waiters, maxPartitions: maxPartitions, policies: newPolicies(defaults)}
+	c.topics = topicTable{mu: &c.mu, log: &c.log, clock: &c.clock, waiters: &c.waiters, maxPartitions: maxPartitions, policies: newPolicies(defaults)}
 	c.objects = objectTable{log: &c.log, topics: &c.topics}
 	c.transactions = transactionTable{topics: &c.topics, waiters: &c.waiters}
 	c.producers = producerTable{log: &c.log, topics: &c.topics, clock: &c.clock, transactions: &c.transactions, maxPairs: MaxProducers}
-	c.all = []table{&c.log, &c.topics, &c.clock, &c.objects, &c.transactions, &c.producers, &c.bucket}
+	c.all = []table{&c.log, &c.clock, &c.topics, &c.objects, &c.transactions, &c.producers, &c.bucket}
 
 	c.waiters = waiters{tables: &c.tables, first: map[uint32]*Position{}}
 	c.durable = watermark.State{Progress: watermark.Progress{Purged: math.MaxUint64}}
@@ -252,6 +252,7 @@ func (c *Catalog) Refound(n uint32, level Level) {
 	defer c.mu.Unlock()
 	c.log.state.committed.level = max(c.log.state.committed.level, level, FirstLevel)
 	c.topics.retireCluster()
+	c.topics.forgetHistories()
 	c.clock.bootstrap(c.log.next - 1)
 	c.transactions.abortAll()
 	c.producers.ids.committed.skipped += 1<<32 + uint64(n)

@@ -8,6 +8,7 @@ import (
 	"math"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/zue-log/zue/replication/internal/field"
 	"github.com/zue-log/zue/storage"
@@ -248,6 +249,7 @@ func (t *topicTable) addChange(e *entry) error {
 		return fmt.Errorf("%w: new partition %d; the next one is %d", ErrMalformed, next, s.nextPartition)
 	}
 	var created []Topic
+	earlier := sync.OnceValue(t.uncommitted)
 	for i := range changes {
 		ch := &changes[i]
 		numbers := make([]uint32, ch.Partitions)
@@ -269,10 +271,8 @@ func (t *topicTable) addChange(e *entry) error {
 		}
 		if ch.Op == Alter {
 			s.alteredAt = e.Index
-			if ch.settings.compacts() {
-				e.enablesCompaction = true
-			}
-			edit.altered = append(edit.altered, alteration{first, t.numbers(first, added), ch.settings})
+			change := t.withHistory(e.Index, first, earlier().settings(first), ch.settings)
+			edit.altered = append(edit.altered, alteration{first, t.numbers(first, added), change})
 			continue
 		}
 		if err := t.createPartitions(s, edit, numbers, nil); err != nil {

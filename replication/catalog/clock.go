@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"sort"
 
 	"github.com/zue-log/zue/replication/internal/field"
 	"github.com/zue-log/zue/replication/watermark"
@@ -27,7 +28,8 @@ type ClockEntry struct {
 // Encode returns the body of the entry. Earliest must not exceed Latest.
 func (e ClockEntry) Encode() []byte {
 	body := binary.LittleEndian.AppendUint64([]byte{controlClock}, uint64(e.Latest))
-	return field.AppendUvarints(body, uint64(e.Latest-e.Earliest), e.Clean, e.Tombstones, e.Epoch)
+	body = field.AppendUvarints(body, uint64(e.Latest-e.Earliest), e.Clean)
+	return e.Tombstones.AppendTo(body)
 }
 
 // ParseClockEntry decodes the body of a control entry. It returns false unless that is a valid clock entry.
@@ -38,7 +40,7 @@ func ParseClockEntry(body []byte) (ClockEntry, bool) {
 	d := field.NewReader(body[1:])
 	e := ClockEntry{Latest: int64(d.Uint64())}
 	e.Earliest = e.Latest - int64(d.UvarintUpTo(math.MaxInt64))
-	e.Grant = watermark.Grant{Clean: d.Uvarint(), Tombstones: d.Uvarint(), Epoch: d.Uvarint()}
+	e.Grant = watermark.Grant{Clean: d.Uvarint(), Tombstones: watermark.ReadPerTopic(&d)}
 	if d.End() != nil || e.Earliest > e.Latest {
 		return ClockEntry{}, false
 	}
@@ -47,9 +49,10 @@ func ParseClockEntry(body []byte) (ClockEntry, bool) {
 
 // clockTable knows when entries were appended, and the limits that the leaders have granted.
 type clockTable struct {
-	state    versioned[clockState]
-	timeline timeline
-	edits    effects[func(*timeline)]
+	state         versioned[clockState]
+	timeline      timeline
+	timelineBytes int // its estimated length in a checkpoint
+	edits         effects[func(*timeline)]
 }
 
 type clockState struct {
@@ -63,9 +66,6 @@ func (t *clockTable) add(e *entry) error {
 	switch {
 	case e.control == controlClock:
 		return t.addClockEntry(e)
-	case e.enablesCompaction:
-		t.state.change(e).limits.BeginEpoch(e.Index)
-		t.edits.push(e, (*timeline).forgetTombstones)
 	case e.beginsCheckpoint():
 		*t.state.change(e) = e.part.clock
 		saved := e.part.timeline
@@ -88,7 +88,10 @@ func (t *clockTable) addClockEntry(e *entry) error {
 }
 
 func (t *clockTable) commit(index uint64) {
-	t.edits.commit(index, func(edit *func(*timeline)) { (*edit)(&t.timeline) })
+	t.edits.commit(index, func(edit *func(*timeline)) {
+		(*edit)(&t.timeline)
+		t.timelineBytes = t.timeline.estimateBytes()
+	})
 	t.state.commit(index)
 }
 
@@ -108,10 +111,7 @@ func (t *clockTable) checkpoint(d *draft) {
 	}
 }
 
-func (t *clockTable) checkpointBytes() int {
-	const pointBytes = 12
-	return pointBytes * len(t.timeline)
-}
+func (t *clockTable) checkpointBytes() int { return t.timelineBytes }
 
 // bootstrap is the table's share of [Catalog.Refound], for a log that ends at index last.
 func (t *clockTable) bootstrap(last uint64) {
@@ -119,19 +119,18 @@ func (t *clockTable) bootstrap(last uint64) {
 	t.timeline.forgetTombstones()
 }
 
-// appendClock appends the table to the first part of a checkpoint. s.latest is the time of the newest point.
+// appendClock appends the table to the first part of a checkpoint. The newest point has s.latest and the limit for tombstones.
 func appendClock(dst []byte, s *clockState, points timeline) []byte {
-	l, raise := &s.limits, &s.limits.LastRaise
-	dst = field.AppendUvarints(dst, uint64(s.latest-s.earliest), l.Clean, l.Tombstones, l.Epoch, raise.Index, raise.Tombstones, raise.Epoch)
+	dst = field.AppendUvarints(dst, uint64(s.latest-s.earliest), s.limits.Clean, s.limits.LastRaise)
 	return points.appendTo(dst)
 }
 
 func readClock(d *field.Reader) (s clockState, points timeline) {
 	uncertainty := int64(d.UvarintUpTo(math.MaxInt64))
-	s.limits = watermark.Limits{Clean: d.Uvarint(), Tombstones: d.Uvarint(), Epoch: d.Uvarint()}
-	s.limits.LastRaise = watermark.Raise{Index: d.Uvarint(), Tombstones: d.Uvarint(), Epoch: d.Uvarint()}
+	s.limits = watermark.Limits{Clean: d.Uvarint(), LastRaise: d.Uvarint()}
 	if points = readTimeline(d); len(points) > 0 {
-		s.latest = points[len(points)-1].time
+		newest := points[len(points)-1]
+		s.latest, s.limits.Tombstones = newest.time, newest.tombstones
 	}
 	s.earliest = s.latest - uncertainty
 	return s, points
@@ -147,12 +146,12 @@ func (r ClockReader) Time() (earliest, latest int64) {
 	return r.clock.state.committed.earliest, r.clock.state.committed.latest
 }
 
-// PermittedTombstones returns the index up to which the cluster lets this node remove the tombstones of a topic whose
-// delete.retention.ms is age: see watermark.View.PermittedTombstones. It knows times as [ClockReader.OlderThan] does.
-func (r ClockReader) PermittedTombstones(now, age int64) (index uint64) {
+// AgedTombstones returns the limit for tombstones as it was age milliseconds before now: see watermark.View.PermittedTombstones.
+// It knows times as [ClockReader.OlderThan] does.
+func (r ClockReader) AgedTombstones(now, age int64) watermark.PerTopic {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return r.watermarks().PermittedTombstones(r.durable, r.clock.timeline.olderThan(now, age).tombstones)
+	return r.clock.timeline.olderThan(now, age).tombstones
 }
 
 // OlderThan returns an index up to which all entries were appended at least age milliseconds before now, or 0 if there
@@ -171,17 +170,19 @@ func (r ClockReader) OldAt(index uint64, age int64) int64 {
 	return r.timeAfter(age, func(p *point) bool { return p.index >= index })
 }
 
-// TombstonesAt is like [ClockReader.OldAt] for [ClockReader.PermittedTombstones].
-func (r ClockReader) TombstonesAt(index uint64, age int64) int64 {
-	return r.timeAfter(age, func(p *point) bool { return p.tombstones >= index })
+// TombstonesAt is like [ClockReader.OldAt] for a topic's index in [ClockReader.AgedTombstones].
+func (r ClockReader) TombstonesAt(topic uint32, index uint64, age int64) int64 {
+	return r.timeAfter(age, func(p *point) bool { return p.tombstones.Of(topic) >= index })
 }
 
-// timeAfter returns the time at which the first point that matches is age milliseconds old.
+// timeAfter returns the time at which the first point that matches is age milliseconds old. All later points must match, too.
 func (r ClockReader) timeAfter(age int64, matches func(*point) bool) int64 {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	for i := range r.clock.timeline {
-		if p := &r.clock.timeline[i]; matches(p) && p.time <= r.clock.state.committed.latest { // a later time came from a wrong clock
+	points := r.clock.timeline
+	first := sort.Search(len(points), func(i int) bool { return matches(&points[i]) })
+	for _, p := range points[first:] {
+		if p.time <= r.clock.state.committed.latest { // a later time came from a wrong clock
 			return p.time + min(age, math.MaxInt64-max(p.time, 0))
 		}
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -28,7 +29,7 @@ func newMarked() *marked { return &marked{Catalog: New(10, DefaultPolicy)} }
 // mark appends a mark at a true time, when the clock shows another one.
 func (m *marked) mark(now, clock int64) {
 	m.times = append(m.times, now)
-	m.clock.timeline.add(uint64(len(m.times)), clock, 0)
+	m.clock.timeline.add(uint64(len(m.times)), clock, watermark.PerTopic{})
 }
 
 // requireOlder compares OlderThan with the truth. It may be wrong by a part of the age, and by an absolute time.
@@ -152,7 +153,7 @@ func BenchmarkAddMark(b *testing.B) {
 	index := uint64(0)
 	for b.Loop() {
 		index++
-		l.add(index, int64(index)*5000, 0)
+		l.add(index, int64(index)*5000, watermark.PerTopic{})
 	}
 	b.ReportMetric(float64(len(l)), "marks")
 }

@@ -18,10 +18,12 @@ var altered = settingsOf(set(RetentionMillis, "-1"), set(CleanupPolicy, "compact
 
 var goldenChanges = []loggedChange{{Delete, "clicks", 0, settings{}}, {Create, "orders", 4, settings{}}, {Grow, "users", 1, settings{}}, {Alter, "views", 0, altered}}
 
-var goldenClockEntry = ClockEntry{1_800_000_004_000, 1_800_000_005_000, watermark.Grant{Clean: 150, Tombstones: 100, Epoch: 30}}
+var goldenTombstones = watermark.NewPerTopic(100, watermark.Exception{Topic: 3, Index: 30})
+
+var goldenClockEntry = ClockEntry{1_800_000_004_000, 1_800_000_005_000, watermark.Grant{Clean: 150, Tombstones: goldenTombstones}}
 
 var goldenClock = clockState{1_800_000_004_000, 1_800_000_005_000, watermark.Limits{
-	Clean: 150, Tombstones: 100, Epoch: 30, LastRaise: watermark.Raise{Index: 180, Epoch: 30, Tombstones: 100},
+	Clean: 150, Tombstones: goldenTombstones, LastRaise: 180,
 }}
 
 var update = flag.Bool("update", false, "write the golden files")
@@ -58,7 +60,7 @@ func TestGolden(t *testing.T) {
 	changes := reencode(7, goldenChanges)
 	first := part{level: 1, nextPartition: 12, ids: idSpace{3, 1 << 42}, clock: goldenClock,
 		ancestors: ancestors{{0x1122334455667789, 9}},
-		timeline:  timeline{{20, 1_800_000_000_000, 0, 0}, {180, 1_800_000_005_000, 5000, 100}}, topics: []partTopic{
+		timeline:  timeline{{20, 1_800_000_000_000, 0, watermark.PerTopic{}}, {180, 1_800_000_005_000, 5000, goldenTombstones}}, topics: []partTopic{
 			{Default, settings{}, []uint32{0}, []Usage{{400, 1000, 70000}}},
 			{"orders", settingsOf(set(RetentionMillis, "3600000")), []uint32{7, 8, 9, 10}, []Usage{{0, 300, 40000}, {}, {1, 1, 100}, {}}},
 		}}
@@ -152,7 +154,7 @@ func fuzzed(t testing.TB) (whole, part *Catalog) {
 	change(t, whole, changeOf(Create, "a", 2, nil), changeOf(Create, "b", 1, nil), changeOf(Create, "c", 3, nil))
 	whole.Commit(appendTo(t, whole, 0, 2, 3, 2).Index)
 	part.Reset(storage.Place{Index: 2, Offset: 4})
-	for _, body := range [][]byte{ClockEntry{Earliest: 900, Latest: 1000, Grant: watermark.Grant{Clean: 2, Tombstones: 1}}.Encode(), EncodeStarts([]Start{{2, 1}})} {
+	for _, body := range [][]byte{ClockEntry{Earliest: 900, Latest: 1000, Grant: watermark.Grant{Clean: 2, Tombstones: watermark.NewPerTopic(1)}}.Encode(), EncodeStarts([]Start{{2, 1}})} {
 		applyControl(t, whole, body)
 		applyControl(t, part, body)
 	}
@@ -179,7 +181,7 @@ func FuzzAdd(f *testing.F) {
 	f.Add(goldenTransactions().take(2, 1000), body)
 	f.Add(appendObject([]byte{controlObjects}, objectOf(2, 0, 1)), encodeSweep(2))
 	f.Add([]byte{controlForget, 1}, tableOf(whole, placed{2, markerBatch(Marker{Begin, 3, 1})}))
-	f.Add(ClockEntry{Earliest: 2000, Latest: 2000, Grant: watermark.Grant{Clean: 2, Tombstones: 1}}.Encode(), EncodeStarts([]Start{{1, 1}, {2, 9}}))
+	f.Add(ClockEntry{Earliest: 2000, Latest: 2000, Grant: watermark.Grant{Clean: 2, Tombstones: watermark.NewPerTopic(1)}}.Encode(), EncodeStarts([]Start{{1, 1}, {2, 9}}))
 	f.Fuzz(func(t *testing.T, one, two []byte) {
 		whole, part := fuzzed(t)
 		for _, c := range []*Catalog{whole, part} {

@@ -42,9 +42,8 @@ type entry struct {
 	inSequence bool // it is a part of a checkpoint whose earlier parts the catalog has seen
 	completes  bool // it is the part with which the catalog becomes complete
 
-	// The topic table sets these.
-	enablesCompaction bool              // for an existing topic
-	deletedSlots      map[uint32]uint32 // by partition: see slot
+	// The topic table sets this one.
+	deletedSlots map[uint32]uint32 // by partition: see slot
 
 	// boundary says that a table has recorded an effect other than a batch. All tables commit such an entry before any of them
 	// commits a later one, so the result does not depend on how many entries a node commits at once.

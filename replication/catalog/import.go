@@ -38,9 +38,6 @@ func (t *settingTable) setImport(ch *Change, old *settingTable) (err error) {
 		t[importSource], err = SettingValue{Setting: importSource, Value: ch.Source}.Normalize()
 	case ch.Import && old[importEnd].Setting == 0:
 		t[importEnd], err = SettingValue{Setting: importEnd, Value: strconv.FormatUint(ch.LogEnd, 10)}.Normalize()
-		if t[CleanupPolicy].Setting == 0 { // setting it to compact again restarts the ages of tombstones: see watermark.Limits.Epoch
-			t[CleanupPolicy] = old[CleanupPolicy]
-		}
 	}
 	return err
 }

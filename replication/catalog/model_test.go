@@ -7,7 +7,6 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strconv"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -19,9 +18,10 @@ import (
 
 // model is a simple catalog. It is built by applying all entries from the first one on.
 type model struct {
-	topics   map[string][]uint32
-	usage    map[uint32]Usage
-	settings map[string]map[Setting]string // of topics that have some
+	histories map[uint32]watermark.History // by first partition
+	topics    map[string][]uint32
+	usage     map[uint32]Usage
+	settings  map[string]map[Setting]string // of topics that have some
 	clockState
 	marks     []point
 	next      uint32
@@ -138,12 +138,20 @@ func (m *model) olderThan(now, age int64) (found point) {
 	return found
 }
 
-// compacts is called when the entry with this index makes a topic compacted.
-func (m *model) compacts(index uint64) {
-	m.limits.Tombstones, m.limits.Epoch = 0, index
-	for i := range m.marks {
-		m.marks[i].tombstones = 0
+// noteAltered is called after the entry with this index has changed the settings of a topic.
+func (m *model) noteAltered(name string, index uint64, wasCompacted bool) {
+	first := m.topics[name][0]
+	history, limit := m.histories[first], m.limits.Tombstones.Of(first)
+	switch compacted := m.policy(name).Compact; {
+	case compacted && !wasCompacted:
+		history.Since = index
+	case wasCompacted && !compacted && limit >= history.Since:
+		history.Frozen = limit
 	}
+	if m.histories == nil {
+		m.histories = map[uint32]watermark.History{}
+	}
+	m.histories[first] = history
 }
 
 // logged is an entry with its effect on the model.
@@ -301,9 +309,9 @@ func (h *history) appendChange() {
 		h.changed = index
 		h.append(storage.KindControl, body, 0, func(m *model) {
 			for _, ch := range changes {
-				compacts := func(v SettingValue) bool { return v.Setting == CleanupPolicy && strings.HasPrefix(v.Value, "compact") }
-				if m.change(ch, testPartitions) == nil && ch.Op == Alter && slices.ContainsFunc(ch.Settings, compacts) {
-					m.compacts(index)
+				wasCompacted := m.policy(ch.Name).Compact
+				if m.change(ch, testPartitions) == nil && ch.Op == Alter {
+					m.noteAltered(ch.Name, index, wasCompacted)
 				}
 			}
 		})
@@ -349,20 +357,15 @@ func (h *history) appendStarts() {
 var someTimes = []int64{math.MinInt64, -1, 0, 5, 1000, 1010, 1020, 1030, 1040, 9000, math.MaxInt64}
 
 func (h *history) appendMark() {
-	l := ClockEntry{Latest: someTimes[h.rng.IntN(len(someTimes))], Grant: watermark.Grant{Clean: h.rng.Uint64N(100), Tombstones: h.rng.Uint64N(100)}}
+	l := ClockEntry{Latest: someTimes[h.rng.IntN(len(someTimes))], Grant: watermark.Grant{Clean: h.rng.Uint64N(100)}}
+	l.Tombstones = watermark.NewPerTopic(h.rng.Uint64N(h.last()+1), watermark.Exception{Topic: h.rng.Uint32N(5), Index: h.rng.Uint64N(100)})
 	if l.Earliest = l.Latest; l.Earliest > 0 {
 		l.Earliest -= h.rng.Int64N(3)
 	}
-	if l.Epoch = h.model(h.last()).limits.Epoch; h.rng.IntN(5) == 0 {
-		l.Epoch = 1 // the leader did not know the last change yet
-	}
 	index := h.last() + 1
 	h.append(storage.KindControl, l.Encode(), 0, func(m *model) {
-		m.earliest, m.latest, m.limits.Clean = l.Earliest, l.Latest, max(l.Clean, m.limits.Clean)
-		if l.Epoch == m.limits.Epoch && l.Tombstones > m.limits.Tombstones {
-			m.limits.Tombstones, m.limits.LastRaise.Index, m.limits.LastRaise.Epoch = l.Tombstones, index, l.Epoch
-			m.limits.LastRaise.Tombstones = max(m.limits.LastRaise.Tombstones, l.Tombstones)
-		}
+		m.earliest, m.latest = l.Earliest, l.Latest
+		m.limits.Apply(index, l.Grant)
 		m.marks = append(m.marks, point{index: index, time: l.Latest, tombstones: m.limits.Tombstones})
 	})
 }
@@ -418,13 +421,11 @@ func (h *history) compare(c *Catalog, committed uint64) {
 	}
 	require.ElementsMatch(h, policies, c.Reader().Policies())
 	require.Equal(h, m.clockState, c.clock.state.committed)
-	saved := watermark.Compacted{Index: math.MaxUint64, Epoch: m.limits.Epoch}
-	c.SetDurable(watermark.State{Progress: watermark.Progress{Compacted: saved}, UsedRaise: math.MaxUint64})
 	for _, now := range someTimes[2:] {
 		for _, age := range []int64{0, 10, 25, 1000} {
 			want := m.olderThan(now, age)
 			require.Equal(h, want.index, c.Reader().Clock().OlderThan(now, age), "now %d, age %d", now, age)
-			require.Equal(h, want.tombstones, c.Reader().Clock().PermittedTombstones(now, age), "now %d, age %d", now, age)
+			require.Equal(h, want.tombstones, c.Reader().Clock().AgedTombstones(now, age), "now %d, age %d", now, age)
 		}
 	}
 	require.Equal(h, topics, c.Reader().List("", 100))
@@ -461,6 +462,13 @@ func (h *history) compareSettings(c *Catalog, m *model, name string) {
 		require.Equal(h, m.usage[n].Start, start)
 		require.Contains(h, c.Reader().Policies(), p)
 		require.Equal(h, p.RetentionBytes >= 0 && m.usage[n].Bytes > uint64(p.RetentionBytes), slices.Contains(c.Reader().Oversized(retentionBytes), n))
+		if !c.Reader().Complete() {
+			continue
+		}
+		compactable, err := c.Reader().Compaction().Partition(n)
+		require.NoError(h, err)
+		first := m.topics[name][0]
+		require.Equal(h, watermark.Topic{ID: first, Compact: p.Compact, History: m.histories[first]}, compactable.Topic)
 	}
 }
 

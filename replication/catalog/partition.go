@@ -46,6 +46,7 @@ type (
 		partitions [pagePartitions]partition
 		starts     [pagePartitions]uint64
 		names      [pagePartitions]uint32 // see namePosition
+		firsts     [pagePartitions]uint32 // see firstOfTopic
 	}
 	block [blockPages]*page
 )
@@ -74,6 +75,11 @@ func (s partitions) start(number uint32) *uint64 {
 // namePosition returns the position in topicIndex.names of the topic of an existing partition, or 0 until the topic was inserted.
 func (s partitions) namePosition(number uint32) *uint32 {
 	return &s[number/blockPartitions][number/pagePartitions%blockPages].names[number%pagePartitions]
+}
+
+// firstOfTopic returns where the first partition of a partition's topic is stored. The partition must exist.
+func (s partitions) firstOfTopic(number uint32) *uint32 {
+	return &s[number/blockPartitions][number/pagePartitions%blockPages].firsts[number%pagePartitions]
 }
 
 // visit calls f for each existing partition.

@@ -1,6 +1,10 @@
 package catalog
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/zue-log/zue/replication/watermark"
+)
 
 // policies has the settings of topics. Topics without settings need no memory here, and equal settings are stored once.
 type policies struct {
@@ -14,6 +18,7 @@ type policies struct {
 type topicPolicy struct {
 	settings
 	Policy
+	history    watermark.History
 	partitions int
 }
 
@@ -51,7 +56,7 @@ func (p *policies) set(partition uint32, s settings) {
 	}
 	t := p.distinct[s]
 	if t == nil {
-		t = &topicPolicy{settings: s, Policy: s.policy(p.defaults)}
+		t = &topicPolicy{settings: s, Policy: s.policy(p.defaults), history: s.history()}
 		p.distinct[s] = t
 	}
 	t.partitions++

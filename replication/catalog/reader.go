@@ -9,6 +9,9 @@ type Reader struct{ *tables }
 // Clock returns the reader for the ages of entries.
 func (r *Reader) Clock() ClockReader { return ClockReader{r.tables} }
 
+// Compaction returns the reader for compacted topics.
+func (r *Reader) Compaction() CompactionReader { return CompactionReader{r.tables} }
+
 // Objects returns the reader for tiered objects.
 func (r *Reader) Objects() ObjectReader { return ObjectReader{r.tables} }
 

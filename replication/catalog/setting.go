@@ -39,12 +39,14 @@ const (
 // NumSettings is the number of settings. The first one is 1.
 const NumSettings = 37
 
-// The state of an import is stored like settings, but no client can name them: see ../IMPORT.md.
+// The state of an import and the history of compaction are stored like settings, but no client can name them.
 const (
 	importSource Setting = NumSettings + 1 + iota
 	importEnd
+	compactedSince
+	frozenTombstones
 
-	lastSetting = importEnd
+	lastSetting = frozenTombstones
 )
 
 // MaxValue is the maximum length of a setting's value, in bytes. Only lists of replicas can reach it.
@@ -128,6 +130,9 @@ var settingInfos = [lastSetting + 1]settingInfo{
 
 	importSource: {name: "the source of the import", kind: Word},
 	importEnd:    int64Setting("the end of the import", "0", 0),
+
+	compactedSince:   int64Setting("the entry that turned compaction on", "0", 0),
+	frozenTombstones: int64Setting("the frozen limit for tombstones", "0", 0),
 }
 
 const (

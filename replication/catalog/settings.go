@@ -33,7 +33,7 @@ func (s settings) all() iter.Seq[SettingValue] {
 	}
 }
 
-// public is like all, without the state of an import.
+// public is like all, without the state of an import or of compaction.
 func (s settings) public() iter.Seq[SettingValue] {
 	return func(yield func(SettingValue) bool) {
 		for v := range s.all() {
@@ -162,9 +162,6 @@ func readSettings(d *field.Reader) settings {
 	}
 	return t.settings()
 }
-
-// compacts reports whether a change with these settings makes a topic compacted, which it may have been before.
-func (s settings) compacts() bool { return s.policy(Policy{}).Compact }
 
 // unsets reports whether a change removes a setting.
 func (s settings) unsets() bool {

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 
 	"github.com/zue-log/zue/replication/internal/field"
+	"github.com/zue-log/zue/replication/watermark"
 )
 
 // Limits of the points in memory.
@@ -24,14 +25,14 @@ type point struct {
 	// steady is the time on a clock that never jumps: the sum of what time has grown from point to point, at most maxStep
 	// each.
 	steady     uint64
-	tombstones uint64 // watermark.Limits.Tombstones after the entry, or 0 if a new epoch has begun since
+	tombstones watermark.PerTopic // the limit after the entry, or 0 if the log was restored since
 }
 
 // timeline has a point for each clock entry, in the order of the log. Old ones are thinned out. It is a function of the log.
 type timeline []point
 
 // add adds the newest point.
-func (l *timeline) add(index uint64, time int64, tombstones uint64) {
+func (l *timeline) add(index uint64, time int64, tombstones watermark.PerTopic) {
 	p := point{index: index, time: time, tombstones: tombstones}
 	if n := len(*l); n > 0 {
 		last := &(*l)[n-1]
@@ -90,7 +91,11 @@ func (l timeline) appendTo(dst []byte) []byte {
 	for _, p := range l {
 		dst = field.AppendUvarints(dst, p.index-last.index, p.steady-last.steady)
 		dst = binary.AppendVarint(dst, p.time-last.time) // may overflow, and the reader's sum, too
-		dst = binary.AppendUvarint(dst, p.tombstones-last.tombstones)
+		if p.tombstones == last.tombstones {
+			dst = append(dst, 0)
+		} else {
+			dst = p.tombstones.AppendTo(append(dst, 1))
+		}
 		last = p
 	}
 	return dst
@@ -105,7 +110,9 @@ func readTimeline(d *field.Reader) timeline {
 		p.steady += d.UvarintUpTo(maxOffset)
 		difference := d.Uvarint()
 		p.time += int64(difference>>1) ^ -int64(difference&1)
-		p.tombstones += d.UvarintUpTo(maxOffset)
+		if raised := d.Bool(); raised {
+			p.tombstones = watermark.ReadPerTopic(d)
+		}
 		if p.index <= last {
 			d.Fail("points are not in order")
 		}
@@ -117,6 +124,18 @@ func readTimeline(d *field.Reader) timeline {
 // forgetTombstones makes the ages of all tombstones count from the next raise.
 func (l *timeline) forgetTombstones() {
 	for i := range *l {
-		(*l)[i].tombstones = 0
+		(*l)[i].tombstones = watermark.PerTopic{}
 	}
+}
+
+// estimateBytes returns the approximate number of bytes that appendTo appends.
+func (l timeline) estimateBytes() int {
+	const pointBytes, exceptionBytes = 12, 6
+	bytes := pointBytes * len(l)
+	for i := 1; i < len(l); i++ {
+		if l[i].tombstones != l[i-1].tombstones {
+			bytes += exceptionBytes * l[i].tombstones.Len()
+		}
+	}
+	return bytes
 }

@@ -20,6 +20,7 @@ var (
 type topicTable struct {
 	mu      *sync.RWMutex
 	log     *logTable
+	clock   *clockTable
 	waiters *waiters
 
 	maxPartitions  int
@@ -71,7 +72,7 @@ type topicEdit struct {
 
 func (t *topicTable) reset(from *origin) {
 	*t = topicTable{
-		mu: t.mu, log: t.log, waiters: t.waiters, maxPartitions: t.maxPartitions, reservedTopics: t.reservedTopics, cluster: t.cluster,
+		mu: t.mu, log: t.log, clock: t.clock, waiters: t.waiters, maxPartitions: t.maxPartitions, reservedTopics: t.reservedTopics, cluster: t.cluster,
 		topicIndex: topicIndex{grown: map[uint32][]uint32{}},
 		policies:   newPolicies(t.policies.defaults),
 		hurried:    map[uint32]int64{},
@@ -327,12 +328,14 @@ func (t *topicTable) addPart(e *entry) error {
 		}
 		first, found := t.findFrom(at, topic.name, added)
 		at++
+		if e.loading { // even for a known topic, whose history the catalog may have computed without knowing the limits
+			edit.altered = append(edit.altered, alteration{topic.partitions[0], topic.partitions, topic.settings})
+		}
 		if !found && e.loading {
 			unknown = append(unknown, Topic{topic.name, topic.partitions})
 			if err := t.createPartitions(s, edit, topic.partitions, topic.usage); err != nil {
 				return err
 			}
-			edit.altered = append(edit.altered, alteration{topic.partitions[0], topic.partitions, topic.settings})
 			continue
 		}
 		if !found || !slices.Equal(topic.partitions, t.numbers(first, added)) {

@@ -32,14 +32,15 @@ func (s *topicIndex) nameAt(position uint32) []byte { return s.names[position:][
 func (s *topicIndex) addName(name []byte, first uint32) topic {
 	t := topic{uint32(len(s.names)) + 1, first}
 	s.names = append(append(s.names, byte(len(name))), name...)
-	s.setNames(s.numbers(first, applied|pending), t.name)
+	s.setTopic(s.numbers(first, applied|pending), t)
 	return t
 }
 
-// setNames notes the position of their topic's name in partitions.
-func (s *topicIndex) setNames(numbers []uint32, position uint32) {
+// setTopic notes in partitions to which topic they belong.
+func (s *topicIndex) setTopic(numbers []uint32, t topic) {
 	for _, n := range numbers {
-		*s.namePosition(n) = position
+		*s.namePosition(n) = t.name
+		*s.firstOfTopic(n) = t.first
 	}
 }
 
@@ -49,11 +50,7 @@ func (s *topicIndex) with(partition uint32, in views) (t Topic, found bool) {
 		return Topic{}, false
 	}
 	name := string(s.nameAt(*s.namePosition(partition)))
-	first, found := s.find(name, in)
-	if !found {
-		return Topic{}, false
-	}
-	return Topic{name, s.numbers(first, in)}, true
+	return Topic{name, s.numbers(*s.firstOfTopic(partition), in)}, true
 }
 
 // search returns the position of the first topic with this name, or with a greater one.
@@ -128,7 +125,7 @@ func (s *topicIndex) grow(first uint32, numbers []uint32) {
 		s.grown[first] = []uint32{first}
 	}
 	s.grown[first] = append(s.grown[first], numbers...)
-	s.setNames(numbers, *s.namePosition(first))
+	s.setTopic(numbers, topic{*s.namePosition(first), first})
 }
 
 // sweep removes topics and partitions that do not exist.

@@ -149,14 +149,14 @@ func (s *openSet) sorted() []*openTransaction {
 	return slices.SortedFunc(maps.Values(s.byProducer), func(a, b *openTransaction) int { return cmp.Compare(a.producer, b.producer) })
 }
 
-// firstOpen returns the first offset of a partition's oldest open transaction, or math.MaxUint64.
-func (s *openSet) firstOpen(partition uint32) uint64 {
+// firstOpen returns the range of a partition's oldest open transaction. If there is none, the range begins at math.MaxUint64.
+func (s *openSet) firstOpen(partition uint32) batchRange {
 	for _, r := range s.byPartition[partition] {
 		if !r.ended {
-			return r.first
+			return r.batchRange
 		}
 	}
-	return math.MaxUint64
+	return batchRange{first: math.MaxUint64, firstIndex: math.MaxUint64}
 }
 
 var (
@@ -325,19 +325,4 @@ func (r TransactionReader) Open() (open []Transaction) {
 		open = append(open, t.describe())
 	}
 	return open
-}
-
-// CompactionLimit returns the index before the first batch of an open transaction in a compacted topic, or math.MaxUint64.
-func (r TransactionReader) CompactionLimit() uint64 {
-	r.mu.RLock()
-	defer r.mu.RUnlock()
-	limit := uint64(math.MaxUint64)
-	for _, t := range r.transactions.open.byProducer {
-		for _, batches := range t.ranges {
-			if r.topics.policies.policy(batches.partition).Compact {
-				limit = min(limit, batches.firstIndex-1)
-			}
-		}
-	}
-	return limit
 }

@@ -101,7 +101,7 @@ func TestCheckpointBetweenTransactions(t *testing.T) {
 		require.Equal(t, led.Reader().Watermarks().Forgotten, late.Reader().Watermarks().Forgotten, seed)
 		require.Equal(t, led.transactions.open.byProducer, late.transactions.open.byProducer, seed)
 		for n := range uint32(4) {
-			require.Equal(t, led.transactions.open.firstOpen(n), late.transactions.open.firstOpen(n), seed)
+			require.Equal(t, led.transactions.open.firstOpen(n).first, late.transactions.open.firstOpen(n).first, seed)
 		}
 		require.Equal(t, led.transactions.epochs, late.transactions.epochs, seed)
 		require.True(t, slices.Equal(led.transactions.aborted.all, late.transactions.aborted.all), seed)
@@ -188,5 +188,5 @@ func TestEndedRangesAreBounded(t *testing.T) {
 		s.apply(&event{Marker: Marker{Kind: Commit, Producer: 2}})
 		require.LessOrEqual(t, len(s.byPartition), maxEnded+1)
 	}
-	require.EqualValues(t, 5, s.firstOpen(0))
+	require.EqualValues(t, 5, s.firstOpen(0).first)
 }

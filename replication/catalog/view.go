@@ -90,7 +90,7 @@ func (r *Reader) View(partition uint32) (View, error) {
 		if planted.Bug("open records visible") {
 			return View{u, u.End, r.outcomes()}, nil
 		}
-		return View{u, max(u.Start, min(u.End, r.transactions.open.firstOpen(partition))), r.outcomes()}, nil
+		return View{u, max(u.Start, min(u.End, r.transactions.open.firstOpen(partition).first)), r.outcomes()}, nil
 	case !r.log.complete():
 		return View{}, ErrIncomplete
 	}

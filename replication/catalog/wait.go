@@ -83,7 +83,7 @@ func (l *waiters) reached(w *Position) bool {
 
 // heldBack reports whether a position waits for the end of a transaction.
 func (l *waiters) heldBack(w *Position) bool {
-	return w.Stable && l.transactions.open.firstOpen(w.Partition) <= w.Offset
+	return w.Stable && l.transactions.open.firstOpen(w.Partition).first <= w.Offset
 }
 
 // leave removes positions from the waiters.

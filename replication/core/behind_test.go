@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/storage/vfs"
 )
@@ -24,7 +25,7 @@ func startTwoTopics(t *testing.T) *history {
 	return h
 }
 
-// compactWithLag lets the second topic become compacted. For a year, no node can compact its log up to the highest limit.
+// compactWithLag lets the second topic become compacted. For a year, no node can compact it.
 func (h *history) compactWithLag() {
 	h.change(catalog.Change{Op: catalog.Alter, Name: "topic2", Settings: lagging})
 }
@@ -45,8 +46,8 @@ func TestLimitAndCompactedTopicAtOnce(t *testing.T) {
 	for _, restart := range []bool{false, true} {
 		h := startTwoTopics(t)
 		h.cleanAll(h.nodes)
-		moved := h.limits().LastRaise.Index
-		h.until(func() bool { return h.limits().LastRaise.Index > moved }, func() { h.tick(nil, 1) })
+		moved := h.limits().LastRaise
+		h.until(func() bool { return h.limits().LastRaise > moved }, func() { h.tick(nil, 1) })
 		h.compactWithLag()
 		if restart {
 			h.restartAll()
@@ -101,4 +102,25 @@ func TestIdleNodeCatchesUp(t *testing.T) {
 	require.Error(t, h.away.cleaner.Run())
 	h.heal()
 	h.until(func() bool { return !h.away.core.Behind() }, h.away.clean)
+}
+
+// A node is away while a tombstone is removed, and the topic's policy changes before the node has compacted. It then serves a repair.
+func TestKeyStaysDeletedAfterChangeOfPolicy(t *testing.T) {
+	h := startForgetful(t)
+	h.tick(nil, 20)
+	h.put(1, "late", []byte("1"))
+	h.put(1, "late", []byte("22"))
+	h.change(catalog.Change{Op: catalog.Alter, Name: "topic1", Settings: []catalog.SettingValue{{Setting: catalog.CleanupPolicy, Value: "delete"}}})
+	h.fill(200)
+	require.Contains(t, h.away.records(), "gone:3")
+	h.until(func() bool { return !h.away.core.Behind() }, h.away.clean)
+
+	n := h.others[1]
+	n.corrupt(h.kept, true)
+	h.intercept = func(m *core.Message) bool { return m.Kind == core.KindStored && m.From == h.led.id }
+	h.scrub(n)
+	h.tick(nil, 60)
+	require.Empty(t, n.damage())
+	require.NotContains(t, n.records(), "gone:3", "the deleted key is back")
+	require.Contains(t, h.away.records(), "late:1", "no node had compacted this far")
 }

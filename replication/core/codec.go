@@ -11,6 +11,7 @@ import (
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/internal/field"
+	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -127,8 +128,9 @@ func (m *Message) Encode(reserve int) [][]byte {
 		b = appendIDs(b, m.Founders)
 	case KindReport:
 		r := &m.Report
-		b = field.AppendUvarints(b, r.First, r.Commit, r.End, r.Last, uint64(r.Clock), r.Compacted.Index, r.Compacted.Epoch, uint64(r.Room), r.Checkpoint)
-		b = field.AppendUvarints(b, r.Wanted, uint64(r.Wake), r.Purged)
+		b = field.AppendUvarints(b, r.First, r.Commit, r.End, r.Last, uint64(r.Clock))
+		b = r.Compacted.AppendTo(b)
+		b = field.AppendUvarints(b, uint64(r.Room), r.Checkpoint, r.Wanted, uint64(r.Wake), r.Purged)
 		b = append(b, byte(r.MaxLevel))
 		b = field.AppendUvarints(b, r.SeenClaim, r.Retention.Millis, r.Retention.Bytes, r.Retention.BucketKeepMillis)
 	case KindFetch, KindCopy:
@@ -468,7 +470,7 @@ func (r *messageReader) entry(f *entryFields, term, index *uint64) {
 
 func (r *messageReader) report() Report {
 	s := Report{First: r.Uvarint(), Commit: r.Uvarint(), End: r.Uvarint(), Last: r.Uvarint(), Clock: int64(r.Uvarint())}
-	s.Compacted.Index, s.Compacted.Epoch = r.Uvarint(), r.Uvarint()
+	s.Compacted = watermark.ReadPerTopic(&r.Reader)
 	if s.Room = Room(r.Byte()); s.Room > RoomForNone {
 		r.Fail("room is more than 2")
 	}
@@ -485,7 +487,8 @@ func (m *Message) appendStored(b []byte) [][]byte {
 		return [][]byte{append(b, 0)}
 	}
 	s, from := m.Stored, &m.Source
-	b = field.AppendUvarints(append(b, 1), from.Compacted.Index, from.Compacted.Epoch, from.Raise, from.Decided, from.Forgotten, from.Tiered, s.Through)
+	b = from.Compacted.AppendTo(append(b, 1))
+	b = field.AppendUvarints(b, from.Raise, from.Decided, from.Forgotten, from.Tiered, s.Through)
 	b = appendPlace(appendPlace(b, &m.Origin), &s.Upto)
 	b = append(b, s.Format)
 	b = binary.LittleEndian.AppendUint32(b, s.Seed)
@@ -501,7 +504,7 @@ func (r *messageReader) stored(m *Message) {
 		return
 	}
 	s, from := &storage.Stored{}, &m.Source
-	from.Compacted.Index, from.Compacted.Epoch, from.Raise = r.Uvarint(), r.Uvarint(), r.Uvarint()
+	from.Compacted, from.Raise = watermark.ReadPerTopic(&r.Reader), r.Uvarint()
 	from.Decided, from.Forgotten, from.Tiered = r.Uvarint(), r.Uvarint(), r.Uvarint()
 	m.Stored, s.Through = s, r.Uvarint()
 	m.Origin, s.Upto = r.place(), r.place()

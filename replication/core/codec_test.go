@@ -71,7 +71,7 @@ func goldenMessages() map[string]*Message {
 	promised.Founders = []PeerID{other, 2}
 	report := message(KindReport)
 	report.Report = Report{First: 10, Commit: 300, End: 301, Last: 210, Clock: 1_800_000_005_000,
-		Cleaned:    Cleaned{watermark.Progress{Compacted: watermark.Compacted{Index: 150, Epoch: 30}, Purged: 140}, Needs{Room: RoomForReserved, Wanted: 205, Wake: 1_800_000_006_000}},
+		Cleaned:    Cleaned{watermark.Progress{Compacted: watermark.NewPerTopic(150, watermark.Exception{Topic: 3, Index: 30}), Purged: 140}, Needs{Room: RoomForReserved, Wanted: 205, Wake: 1_800_000_006_000}},
 		Checkpoint: 120, MaxLevel: 1, SeenClaim: 9, Retention: RetentionLimits{Millis: 3_600_000, Bytes: 1 << 30, BucketKeepMillis: 86_400_000}}
 	fetch := message(KindFetch)
 	fetch.FirstIndex, fetch.LastIndex = 200, 205
@@ -80,7 +80,7 @@ func goldenMessages() map[string]*Message {
 	stored := message(KindStored)
 	stored.FirstIndex, stored.LastIndex = 101, 205
 	stored.Origin = storage.Place{Index: 1, Term: 1, Chain: 0x1122334455667788}
-	stored.Source = watermark.Source{Compacted: watermark.Compacted{Index: 150, Epoch: 30}, Raise: 180, Decided: 190, Forgotten: 90, Tiered: 80}
+	stored.Source = watermark.Source{Compacted: watermark.NewPerTopic(150, watermark.Exception{Topic: 3, Index: 30}), Raise: 180, Decided: 190, Forgotten: 90, Tiered: 80}
 	stored.Stored = &storage.Stored{
 		RawEntries: storage.RawEntries{Format: 3, Seed: 0x5eed, Bytes: []byte("entries!")}, Through: 160,
 		Upto: storage.Place{Index: 155, Term: 6, Offset: 300, Chain: 0x1234},
@@ -166,7 +166,6 @@ func TestMessageFields(t *testing.T) {
 	require.Equal(t, 2, count(reflect.TypeFor[Cleaned]()))
 	require.Equal(t, 3, count(reflect.TypeFor[Needs]()))
 	require.Equal(t, 2, count(reflect.TypeFor[watermark.Progress]()))
-	require.Equal(t, 2, count(reflect.TypeFor[watermark.Compacted]()))
 	require.Equal(t, 14, count(reflect.TypeFor[pb.Message]()))
 	require.Equal(t, 4, count(reflect.TypeFor[pb.Entry]()))
 	require.Equal(t, 5, count(reflect.TypeFor[pb.ConfState]()))
@@ -268,7 +267,7 @@ func someMessage(rng *rand.Rand) *Message {
 		m.Founders = someIDs[PeerID](rng)
 	case KindReport:
 		m.Report = Report{random(rng), random(rng), random(rng), random(rng), int64(random(rng)),
-			Cleaned{watermark.Progress{Compacted: watermark.Compacted{Index: random(rng), Epoch: random(rng)}, Purged: random(rng)},
+			Cleaned{watermark.Progress{Compacted: watermark.NewPerTopic(random(rng), watermark.Exception{Topic: 3, Index: random(rng)}), Purged: random(rng)},
 				Needs{Room(rng.IntN(3)), random(rng), int64(random(rng))}},
 			random(rng), catalog.Level(rng.Uint32()), random(rng), RetentionLimits{random(rng), random(rng), random(rng)}}
 	case KindStored:
@@ -278,7 +277,7 @@ func someMessage(rng *rand.Rand) *Message {
 				return storage.Place{Index: random(rng), Term: random(rng), Offset: random(rng), Chain: random(rng)}
 			}
 			m.Origin = place()
-			m.Source = watermark.Source{Compacted: watermark.Compacted{Index: random(rng), Epoch: random(rng)},
+			m.Source = watermark.Source{Compacted: watermark.NewPerTopic(random(rng), watermark.Exception{Topic: 3, Index: random(rng)}),
 				Raise: random(rng), Decided: random(rng), Forgotten: random(rng), Tiered: random(rng)}
 			m.Stored = &storage.Stored{RawEntries: storage.RawEntries{Format: byte(random(rng)), Seed: uint32(random(rng)), Bytes: make([]byte, rng.IntN(9))}, Through: random(rng), Upto: place()}
 		}

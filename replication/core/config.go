@@ -150,6 +150,7 @@ func (c *Config) Validate() error {
 	fault(c.RecentBytes < 0, "RecentBytes %d: must not be negative", c.RecentBytes)
 	fault(c.MaxPartitions < 0 || c.CheckpointBytes < 0, "MaxPartitions %d, CheckpointBytes %d: must not be negative", c.MaxPartitions, c.CheckpointBytes)
 	fault(c.RetentionTicks < 0 || c.AwayTicks < 0 || c.SegmentBytes < 0, "RetentionTicks %d, AwayTicks %d, SegmentBytes %d: must not be negative", c.RetentionTicks, c.AwayTicks, c.SegmentBytes)
+	fault(c.Defaults.Compact, "Defaults: compaction must be a setting of each topic, because all nodes must agree on it")
 	fault(c.Log == nil || c.Rand == nil, "Log and Rand must be set")
 	fault(len(c.BootID) > maxBoot, "BootID has %d bytes: must have at most %d", len(c.BootID), maxBoot)
 	return errors.Join(errs...)

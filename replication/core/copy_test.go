@@ -102,7 +102,7 @@ func (h *history) cleanAll(nodes []*testNode) {
 // copies the log from its beginning.
 func (h *history) removeTombstones() {
 	h.t.Helper()
-	h.until(func() bool { return h.limits().Tombstones > 0 }, func() { h.cleanAll(h.nodes) })
+	h.until(func() bool { return h.limits().Tombstones.Of(1) > 0 }, func() { h.cleanAll(h.nodes) })
 }
 
 // leaveBehind isolates the node that will be away, until the leader has cleaned entries that it lacks.
@@ -261,13 +261,13 @@ func TestDeletedKeyStaysDeleted(t *testing.T) {
 	h := startHistory(t, compacted...)
 	h.removeTombstones()
 	compact := func(index uint64) {
-		h.until(func() bool { return h.away.cleaner.Progress().Compacted.Index > index }, func() { h.cleanAll(h.nodes[2:]) })
+		h.until(func() bool { return h.away.cleaner.Progress().Compacted.Of(1) > index }, func() { h.cleanAll(h.nodes[2:]) })
 	}
 	compact(h.put(1, "k", []byte("old")))
 	tombstone := h.put(1, "k", nil)
 	compact(tombstone)
 	require.NotContains(t, h.away.records(), "k:3")
-	require.Less(t, h.limits().Tombstones, tombstone)
+	require.Less(t, h.limits().Tombstones.Of(1), tombstone)
 	h.leaveBehind(func() {
 		h.fill(20)
 		for _, n := range h.others {
@@ -280,7 +280,7 @@ func TestDeletedKeyStaysDeleted(t *testing.T) {
 	for range 5 {
 		h.cleanAll(h.others)
 	}
-	require.Less(t, h.limits().Tombstones, tombstone, "the node has not compacted its log yet")
+	require.Less(t, h.limits().Tombstones.Of(1), tombstone, "the node has not compacted its log yet")
 	h.until(func() bool { return !slices.Contains(h.led.records(), "k:0") }, func() { h.cleanAll(h.nodes) })
 	for range 5 {
 		h.cleanAll(h.nodes)
@@ -303,7 +303,7 @@ func TestCopyAfterChangeOfLag(t *testing.T) {
 	for range 10 {
 		h.cleanAll(h.nodes)
 	}
-	require.GreaterOrEqual(t, h.led.cleaner.Progress().Compacted.Index, h.limits().Tombstones)
+	require.GreaterOrEqual(t, h.led.cleaner.Progress().Compacted.Of(1), h.limits().Tombstones.Of(1))
 	for _, n := range h.others {
 		n.crash()
 		n.boot()
@@ -378,7 +378,7 @@ func TestDamagedSegmentIsReplaced(t *testing.T) {
 						o.rewrite(h.limits().Clean)
 					}
 				}
-				h.until(func() bool { return n.cleaner.Progress().Compacted.Index > index }, n.clean)
+				h.until(func() bool { return n.cleaner.Progress().Compacted.Of(1) > index }, n.clean)
 				before := n.records()
 				n.corrupt(index, false)
 				require.NotEmpty(t, n.damage())
@@ -390,7 +390,7 @@ func TestDamagedSegmentIsReplaced(t *testing.T) {
 				require.Empty(t, n.damage())
 				require.NotZero(t, n.core.Status().Repaired)
 				require.Equal(t, before, n.records())
-				require.Less(t, n.cleaner.Progress().Compacted.Index, index, "the others have not compacted their logs")
+				require.Less(t, n.cleaner.Progress().Compacted.Of(1), index, "the others have not compacted their logs")
 				require.Len(t, n.outcomes, 1)
 				require.NoError(t, n.outcomes[0].Err)
 			})

@@ -97,9 +97,9 @@ type Output struct {
 	Truncations []Truncation
 	// Diverged is set when the node begins to ignore a leader. If that node continues to lead, the core fails with this error.
 	Diverged *DivergedError
-	// Replaced is the index from which on the log must be compacted again, or 0. The cleaner must know it before the repairs
+	// Replaced says from where the log must be compacted again, or is zero. The cleaner must know it before the repairs
 	// begin.
-	Replaced uint64
+	Replaced watermark.Ceiling
 	// ClaimsChanged says that the log has a new claim of the bucket, or that a follower has reported one, so tiering may have work.
 	ClaimsChanged bool
 	// Appends and Barriers are complete; they contain their results.

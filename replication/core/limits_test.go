@@ -60,7 +60,7 @@ func TestCopyFromEarlierLimits(t *testing.T) {
 		}
 		return m.Kind == core.KindStored && (m.From == n.id || answers > 1)
 	}
-	h.until(func() bool { return h.limits().LastRaise.Index > n.core.Catalog().Watermarks().LastRaise.Index }, func() { h.cleanAll(h.others) })
+	h.until(func() bool { return h.limits().LastRaise > n.core.Catalog().Watermarks().LastRaise }, func() { h.cleanAll(h.others) })
 	clear(h.cut)
 	h.tick(nil, 40)
 	require.Greater(t, answers, 1)
@@ -150,7 +150,7 @@ func TestCopyAfterLostMark(t *testing.T) {
 		h.put(1, "lost", nil)
 	}
 	h.tick(nil, 20)
-	moved := h.limits().LastRaise.Index
+	moved := h.limits().LastRaise
 	n.crash()
 	n.bootID = "two"
 	n.boot()
@@ -161,21 +161,20 @@ func TestCopyAfterLostMark(t *testing.T) {
 	require.Contains(t, s.nodes[1].records(), "kept:1")
 }
 
-// compactSecondTopic lets the limit for tombstones fall to 0.
+// compactSecondTopic turns compaction on for an existing topic.
 func (h *history) compactSecondTopic() {
 	h.create()
 	h.change(catalog.Change{Op: catalog.Alter, Name: "topic2", Settings: compacted})
 	h.tick(nil, 20)
-	require.Zero(h.t, h.limits().Tombstones)
 }
 
-// A node stays behind when the limit for tombstones falls to 0, and when a lower one would be possible.
+// A node stays behind when another topic becomes compacted, and when all nodes report less than the limit.
 func TestBehindWhenAnotherTopicIsCompacted(t *testing.T) {
 	h := startForgetful(t)
 	h.tick(nil, 20)
 	h.compactSecondTopic()
 	for _, n := range h.nodes {
-		n.core.Clean(core.Cleaned{Progress: watermark.Progress{Compacted: watermark.Compacted{Index: h.kept, Epoch: h.limits().Epoch}}})
+		n.core.Clean(core.Cleaned{Progress: watermark.Progress{Compacted: watermark.NewPerTopic(h.kept)}})
 	}
 	h.tick(nil, 20)
 	require.Subset(t, h.away.records(), []string{"gone:3", "gone:0"})

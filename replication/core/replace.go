@@ -166,7 +166,7 @@ func (c *Core) saveBeforeCopy(then func()) {
 // admit reports whether the entries of an answer may be written into the new segment now. If not, it prepares that.
 func (c *Core) admit(m *Message) bool {
 	p := c.copier
-	admission := c.watermarks.Admit(c.view(), &c.repairs.current.watermarks, m.Source, p.after, m.Stored.Through)
+	admission := c.watermarks.Admit(c.view(), &c.repairs.current.watermarks, m.Source, p.after)
 	switch admission {
 	case watermark.GiveUp:
 		c.dropCopier()

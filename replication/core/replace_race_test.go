@@ -68,7 +68,7 @@ func (h *deletion) pad(records int) {
 func (h *deletion) beginSlowRepair() {
 	n, admitted := h.away, false
 	n.pauseRepairs = func() bool {
-		admitted = admitted || n.core.Watermarks().Current().Compacted.Index < h.tombstone
+		admitted = admitted || n.core.Watermarks().Current().Compacted.Of(1) < h.tombstone
 		return admitted
 	}
 	n.corrupt(h.neighbour, false)
@@ -91,7 +91,7 @@ func TestRaiseDuringRepair(t *testing.T) {
 	h := startDeletion(t)
 	h.intercept = func(m *core.Message) bool { return m.Kind == core.KindReport && m.From == h.away.id }
 	h.beginSlowRepair()
-	h.until(func() bool { return h.limits().Tombstones > h.tombstone }, func() { h.cleanAll(h.others) })
+	h.until(func() bool { return h.limits().Tombstones.Of(1) > h.tombstone }, func() { h.cleanAll(h.others) })
 	h.pad(20)
 	h.away.clean()
 	h.requireStaysDeleted()
@@ -108,7 +108,7 @@ func TestTransferDuringRepair(t *testing.T) {
 	h.tick(nil, 20)
 	require.Equal(t, core.RoleJoining, h.away.core.Status().Role)
 	h.away.reportCleaned()
-	assert.Less(t, h.away.core.Watermarks().Current().Compacted.Index, h.tombstone, "the old value is about to return")
+	assert.Less(t, h.away.core.Watermarks().Current().Compacted.Of(1), h.tombstone, "the old value is about to return")
 	h.requireStaysDeleted()
 }
 

@@ -31,7 +31,7 @@ func startKeyed(t *testing.T) *keyed {
 			h.put(1, "gone", nil)
 		}
 	}
-	h.until(func() bool { return !h.anyHas("gone:0") && h.limits().Tombstones > h.indexes[119] }, func() { h.cleanAll(h.nodes) })
+	h.until(func() bool { return !h.anyHas("gone:0") && h.limits().Tombstones.Of(1) > h.indexes[119] }, func() { h.cleanAll(h.nodes) })
 	return h
 }
 
@@ -104,8 +104,8 @@ func TestDamageOnSeveralNodes(t *testing.T) {
 				}
 				h.heal()
 				h.requireKeys()
-				limit := h.limits().Tombstones
-				h.until(func() bool { return h.limits().Tombstones > limit }, func() { h.cleanAll(h.nodes) })
+				limit := h.limits().Tombstones.Of(1)
+				h.until(func() bool { return h.limits().Tombstones.Of(1) > limit }, func() { h.cleanAll(h.nodes) })
 			})
 		}
 	}
@@ -143,7 +143,7 @@ func TestDamageAfterCrash(t *testing.T) {
 	}
 	h.restartAll()
 	for _, n := range h.nodes {
-		require.GreaterOrEqual(t, n.core.Watermarks().Current().Compacted.Index, h.limits().Tombstones)
+		require.GreaterOrEqual(t, n.core.Watermarks().Current().Compacted.Of(1), h.limits().Tombstones.Of(1))
 	}
 	h.heal()
 	h.requireKeys()

@@ -260,9 +260,7 @@ func (n *testNode) settle() (busy bool) {
 			n.crash()
 			return true
 		}
-		if out.Replaced > 0 {
-			n.cleaner.Replaced(out.Replaced)
-		}
+		n.cleaner.Replaced(out.Replaced)
 		n.outcomes = append(n.outcomes, out.Outcomes...)
 		n.truncations = append(n.truncations, out.Truncations...)
 		worked := len(out.Messages)+len(out.Appends) > 0

@@ -115,7 +115,8 @@ func (s *state) encode() []byte {
 	}
 	b = appendIndexedList(b, &s.list)
 	w := &s.watermarks
-	b = field.AppendUvarints(b, w.Compacted.Index, w.Compacted.Epoch, w.UsedRaise, w.MetRaise, w.Purged, w.Tiered)
+	b = w.Compacted.AppendTo(b)
+	b = field.AppendUvarints(b, w.UsedRaise, w.MetRaise, w.Purged, w.Tiered)
 	b = appendLong(b, []byte(s.boot))
 	return appendBool(b, s.clean)
 }
@@ -159,7 +160,7 @@ func decodeAnyState(b []byte) (s state, err error) {
 	}
 	s.list = readIndexedList(&d)
 	w := &s.watermarks
-	w.Compacted = watermark.Compacted{Index: d.Uvarint(), Epoch: d.Uvarint()}
+	w.Compacted = watermark.ReadPerTopic(&d)
 	w.UsedRaise, w.MetRaise, w.Purged, w.Tiered = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint()
 	s.boot = string(d.Bytes(d.UvarintUpTo(maxBoot)))
 	s.clean = d.Bool()

@@ -28,7 +28,7 @@ func someState() state {
 		founders: []PeerID{newPeerID(1, 1), newPeerID(2, 2)},
 		term:     7, vote: uint64(newPeerID(1, 1)), commit: 300, applied: 299, boot: "boot", clean: true,
 		watermarks: watermark.State{
-			Progress: watermark.Progress{Compacted: watermark.Compacted{Index: 290, Epoch: 180}, Purged: 260}, UsedRaise: 295, MetRaise: 270, Tiered: 250,
+			Progress: watermark.Progress{Compacted: watermark.NewPerTopic(290, watermark.Exception{Topic: 3, Index: 180}), Purged: 260}, UsedRaise: 295, MetRaise: 270, Tiered: 250,
 		},
 		list:   nodeList{250, []Node{{1, "a.example:9001"}, {3, "b.example:9001"}, {4, ""}}, []NodeID{4}},
 		target: target{storage.Place{Index: 400, Term: 6, Offset: 900, Chain: 0x1234}, watermark.Transfer{SourceRaise: 180, LeaderMetRaise: 170}},

@@ -188,17 +188,6 @@ func (s *Source) has(r *batch.Row, records uint32) {
 // compare checks that the log still has the records that it had at Options.Until. Later entries may be the reason why
 // earlier records were removed. end is the catalog at the end of the log. Segments up to index clean may have been cleaned.
 func (s *Source) compare(end *catalog.Reader, clean uint64) error {
-	if clean > 0 && end.Watermarks().Epoch > s.End.Index {
-		return fmt.Errorf("%w: a topic was compacted since, and may have lost records; use an older backup", ErrIncomplete)
-	}
-	first := s.catalog.Reader().Transactions().CompactionLimit()
-	if planted.Bug("later commit ignored") {
-		first = clean
-	}
-	if first < clean && first < end.Transactions().CompactionLimit() {
-		return fmt.Errorf("%w: a transaction was open, and compaction may have removed the values before it; choose a later point, or use an older backup",
-			ErrIncomplete)
-	}
 	for _, t := range s.catalog.Reader().List("", math.MaxInt) {
 		if err := s.compareTopic(t, end, clean); err != nil {
 			return err
@@ -215,11 +204,8 @@ func (s *Source) compareTopic(t catalog.Topic, end *catalog.Reader, clean uint64
 		if err != nil {
 			return err
 		}
-		if planted.Bug("later records ignored") {
-			policy.Compact = false
-		}
-		if policy.Compact && s.End.Index < clean {
-			return fmt.Errorf("%w: topic %q was compacted since, so the log cannot end before entry %d; use an older backup", ErrIncomplete, t.Name, clean)
+		if err := s.compareCompaction(t.Name, n, end, clean); err != nil {
+			return err
 		}
 		objects, _ := s.catalog.Reader().Objects().Live(n) // this catalog has no SetDurable
 		u.Start = max(u.Start, objects.End())
@@ -239,6 +225,33 @@ func (s *Source) compareTopic(t catalog.Topic, end *catalog.Reader, clean uint64
 		default:
 			return fmt.Errorf("%w: topic %q was deleted since, and its records were removed; use an older backup", ErrIncomplete, t.Name)
 		}
+	}
+	return nil
+}
+
+// compareCompaction checks that compaction has removed no records of a partition because of later entries.
+func (s *Source) compareCompaction(topic string, partition uint32, end *catalog.Reader, clean uint64) error {
+	then, errThen := s.catalog.Reader().Compaction().Partition(partition)
+	later, errLater := end.Compaction().Partition(partition)
+	if err := cmp.Or(errThen, errLater); err != nil {
+		return fmt.Errorf("%w: it has lost the list of topics at this point; choose a later point, or use an older backup", ErrIncomplete)
+	}
+	sawLaterRecords := s.End.Index < clean
+	if planted.Bug("later records ignored") {
+		sawLaterRecords = false
+	}
+	sawLaterCommit := then.FirstOpen <= clean && then.FirstOpen < later.FirstOpen
+	if planted.Bug("later commit ignored") {
+		sawLaterCommit = false
+	}
+	switch {
+	case clean > 0 && later.Since > s.End.Index:
+		return fmt.Errorf("%w: topic %q was compacted since, and may have lost records; use an older backup", ErrIncomplete, topic)
+	case then.Compact && sawLaterCommit:
+		return fmt.Errorf("%w: a transaction was open, and compaction may have removed the values before it; choose a later point, or use an older backup",
+			ErrIncomplete)
+	case then.Compact && sawLaterRecords:
+		return fmt.Errorf("%w: topic %q was compacted since, so the log cannot end before entry %d; use an older backup", ErrIncomplete, topic, clean)
 	}
 	return nil
 }

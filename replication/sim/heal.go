@@ -42,7 +42,7 @@ func (w *world) damageAll() {
 	}
 	w.awaitRepairs(func() {
 		for _, n := range sources {
-			if n.core != nil && n.core.Catalog().Watermarks().LastRaise.Index == limits.LastRaise.Index && n.core.Behind() {
+			if n.core != nil && n.core.Catalog().Watermarks().LastRaise == limits.LastRaise && n.core.Behind() {
 				w.violated("node %d has fallen behind: it has %+v, and the limits are %+v", n.id, n.core.Watermarks(), limits)
 			}
 		}

@@ -286,9 +286,7 @@ func (n *node) handleReady() {
 		n.feed(m)
 	}
 	n.writes = append(n.writes, out.Writes...)
-	if out.Replaced > 0 {
-		n.cleaner.Replaced(out.Replaced)
-	}
+	n.cleaner.Replaced(out.Replaced)
 	for _, r := range out.Repairs {
 		d := n.stream("disk latency").between(0, n.plan.writeTime) + repairSyncs*n.plan.syncTime
 		n.later(d, func() { n.repair(r) })

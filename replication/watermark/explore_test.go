@@ -115,8 +115,8 @@ func large(c cluster) cluster {
 
 // TestModel tries every order of the steps, with a few faults of each kind.
 func TestModel(t *testing.T) {
-	compactedLater := newCluster(deletedValue, faults{repairs: 1, epochs: 1}, deletion)
-	compactedLater.compactedLater = true
+	compactedLater := newCluster(deletedValue, faults{repairs: 1, policyChanges: 1, absences: 1}, deletion)
+	compactedLater.topics[0].Compact = false
 	for _, test := range []struct {
 		name    string
 		start   cluster
@@ -124,10 +124,11 @@ func TestModel(t *testing.T) {
 	}{
 		{"repair and crash", newCluster(deletedValue, faults{repairs: 1, crashes: 1, absences: 1}, deletion), "replaces the segment"},
 		{"repair and two raises", large(newCluster(deletedValue, faults{repairs: 1, absences: 2, partialCompactions: true}, deletion)), "replaces the segment"},
-		{"repair and new epoch", large(newCluster(deletedValue, faults{repairs: 1, epochs: 1, absences: 1}, deletion)), "replaces the segment"},
+		{"repair while compaction is turned off and on", large(newCluster(deletedValue, faults{repairs: 1, policyChanges: 2, absences: 1}, deletion)), "replaces the segment"},
 		{"repair while the topic becomes compacted", large(compactedLater), "replaces the segment"},
 		{"transfer and crash", newCluster(deletedValue, faults{crashes: 1, absences: 1}, old), "checks the response"},
 		{"transfer and two raises", large(newCluster(deletedValue, faults{absences: 2, partialCompactions: true}, old)), "checks the response"},
+		{"transfer while compaction is turned off", large(newCluster(deletedValue, faults{absences: 1, policyChanges: 1, crashes: 1}, old)), "checks the response"},
 		{"transfer and repair", newCluster(deletedValue, faults{repairs: 1, absences: 1}, 0), "replaces the segment"},
 		{"aborted batch", newCluster(abortedBatch, faults{repairs: 1, crashes: 1, lostDisks: 1}, old), "forgets the aborted range"},
 		{"aborted batch on an old disk", newCluster(abortedBatch, faults{repairs: 1, crashes: 1, absences: 1}, old), "forgets the aborted range"},
@@ -145,7 +146,7 @@ func TestModel(t *testing.T) {
 
 // A node that is behind or outdated cannot help with a repair. That must not happen to a member for which the leader has waited.
 func TestModelMembersStayUseful(t *testing.T) {
-	for s, f := range map[subject]faults{deletedValue: {crashes: 2, epochs: 1, partialCompactions: true}, abortedBatch: {crashes: 2, repairs: 1}} {
+	for s, f := range map[subject]faults{deletedValue: {crashes: 1, policyChanges: 2, partialCompactions: true}, abortedBatch: {crashes: 2, repairs: 1}} {
 		result := explore(newCluster(s, f, deletion), func(c *cluster, r *replica) string {
 			if r.node.Behind(c.view(r)) || r.node.Outdated(c.view(r)) {
 				return "the node cannot serve repairs"
@@ -154,12 +155,4 @@ func TestModelMembersStayUseful(t *testing.T) {
 		})
 		require.Empty(t, result.violation)
 	}
-}
-
-// The model finds the exception that docs/reference/limitations.md describes.
-func TestModelFindsKeyThatReturnsAfterChangeOfPolicy(t *testing.T) {
-	result := explore(newCluster(deletedValue, faults{repairs: 1, absences: 1, policyChanges: 1}, deletion), (*cluster).violation)
-	t.Log(result.violation)
-	require.Contains(t, result.violation, "the deleted key is back")
-	require.Contains(t, result.violation, "turns compaction off")
 }

@@ -2,8 +2,8 @@ package watermark
 
 // Member is what a leader knows about another voter or learner.
 type Member struct {
-	Match     uint64    // index of the last entry that it has
-	Compacted Compacted // from its last report; zero if there was none
+	Match     uint64   // index of the last entry that it has
+	Compacted PerTopic // from its last report; zero if there was none
 	// Away says that the cluster no longer keeps entries for the member, which will therefore need a state transfer.
 	Away bool
 	// Reachable says that the leader has heard from it recently.
@@ -17,8 +17,8 @@ type Plan struct {
 }
 
 // NewPlan begins a plan. cleanable is the highest limit for cleaning that the leader's checkpoints allow, and own is from its [Node.Report].
-func NewPlan(old Limits, cleanable uint64, own Compacted) Plan {
-	return Plan{old, Grant{Clean: cleanable, Tombstones: own.In(old.Epoch), Epoch: old.Epoch}}
+func NewPlan(old Limits, cleanable uint64, own PerTopic) Plan {
+	return Plan{old, Grant{Clean: cleanable, Tombstones: own}}
 }
 
 // WaitsFor reports whether a member with this [Member.Match] is missing entries that the others may clean or want to. Only such a
@@ -31,7 +31,7 @@ func (p *Plan) Include(m Member) {
 		p.grant.Clean = min(p.grant.Clean, m.Match)
 	}
 	if !m.Away || m.Reachable { // a raise would make a member that has come back begin its state transfer again
-		p.grant.Tombstones = min(p.grant.Tombstones, m.Compacted.In(p.old.Epoch))
+		p.grant.Tombstones = p.grant.Tombstones.Min(m.Compacted)
 	}
 }
 
@@ -49,9 +49,10 @@ type Constraints struct {
 func (p *Plan) Grant(c Constraints) Grant {
 	g := p.grant
 	g.Clean = min(max(g.Clean, c.AwaitedByRepairs), c.Uploaded)
-	// To meet a raise, a node must also meet those of earlier epochs. A lower limit would make all members fall behind at once.
-	if g.Tombstones < p.old.LastRaise.Tombstones || !c.HasCompactedTopics {
-		g.Tombstones = 0
+	// A member that is below the old limit in one topic must be able to catch up, so a raise in another topic waits for it.
+	raises := g.Tombstones != p.old.Tombstones && g.Tombstones.Covers(p.old.Tombstones)
+	if !raises || !c.HasCompactedTopics {
+		g.Tombstones = PerTopic{}
 	}
 	return g
 }

@@ -15,52 +15,37 @@ package watermark
 type Limits struct {
 	// Clean is the index up to which segments may be rewritten. It never decreases.
 	Clean uint64
-	// Tombstones is the index up to which all members have compacted their logs in this epoch, except for members that are away.
-	Tombstones uint64
-	// Epoch is the index of the last entry that turned compaction on for an existing topic, or 0. Earlier compactions have skipped
-	// that topic, so progress counts only within one epoch.
-	Epoch uint64
-	// LastRaise outlives its epoch, because the tombstones that it has let go stay removed.
-	LastRaise Raise
+	// Tombstones says how far all members have compacted each topic, except for members that are away. It never decreases.
+	Tombstones PerTopic
+	// LastRaise is the index of the last entry that has raised Tombstones, or 0. Other types identify a raise by this number.
+	LastRaise uint64
 }
 
-// Raise describes an entry that has raised [Limits.Tombstones]. It is zero if there was none.
-type Raise struct {
-	Index      uint64 // of the entry; other types identify a raise by this number
-	Epoch      uint64 // in which it took effect
-	Tombstones uint64 // the highest limit of this raise and all earlier ones
-}
-
-// Grant has the limits that a leader appends to the log.
+// Grant has the [Limits] that a leader appends to the log. A value below the current limit has no effect.
 type Grant struct {
-	Clean, Tombstones uint64 // as in Limits; a value below the current limit has no effect
-	Epoch             uint64 // of the reports from which Tombstones follows
+	Clean      uint64
+	Tombstones PerTopic
 }
 
-// Apply updates the limits with the grant in the entry with this index. It ignores g.Tombstones if a new epoch has begun
-// since the leader computed the grant.
+// Apply updates the limits with the grant in the entry with this index.
 func (l *Limits) Apply(index uint64, g Grant) {
 	l.Clean = max(l.Clean, g.Clean)
-	if g.Epoch == l.Epoch && g.Tombstones > l.Tombstones {
-		l.Tombstones = g.Tombstones
-		l.LastRaise = Raise{Index: index, Epoch: l.Epoch, Tombstones: max(l.LastRaise.Tombstones, g.Tombstones)}
+	if !l.Tombstones.Covers(g.Tombstones) {
+		l.Tombstones = l.Tombstones.Max(g.Tombstones)
+		l.LastRaise = index
 	}
-}
-
-// BeginEpoch updates the limits with the entry at this index, which turns compaction on for an existing topic.
-func (l *Limits) BeginEpoch(index uint64) {
-	l.Tombstones = 0
-	l.Epoch = index
 }
 
 // Bootstrap updates the limits of a log that ends at index last, and becomes the log of a new cluster. What the former members had
 // compacted no longer counts. The log may be missing tombstones, so the bootstrap counts as a raise, which every log meets.
 func (l *Limits) Bootstrap(last uint64) {
-	*l = Limits{Clean: last, Epoch: l.Epoch, LastRaise: Raise{Index: last + 1}}
+	*l = Limits{Clean: last, LastRaise: last + 1}
 }
 
 // RaisedBy reports whether a grant permits more than the limits do.
-func (l Limits) RaisedBy(g Grant) bool { return g.Clean > l.Clean || g.Tombstones > l.Tombstones }
+func (l Limits) RaisedBy(g Grant) bool {
+	return g.Clean > l.Clean || !l.Tombstones.Covers(g.Tombstones)
+}
 
 // Cleanable returns the index up to which a node may rewrite its segments. committed is the node's commit index. keep is the first entry
 // from which it would load its catalog after a crash, or 0 if it has saved none.
@@ -73,11 +58,11 @@ func (l Limits) Cleanable(keep, committed uint64) uint64 {
 
 // RequiredCompaction returns the index up to which a node must compact its log without delay, or 0 if it has done so. Until then,
 // it keeps the limit for tombstones from rising, and may be unable to serve repairs.
-func (l Limits) RequiredCompaction(done Compacted) uint64 {
-	if done.Index >= l.LastRaise.Tombstones {
+func (l Limits) RequiredCompaction(compacted PerTopic) uint64 {
+	if compacted.Covers(l.Tombstones) {
 		return 0
 	}
-	return l.LastRaise.Tombstones
+	return l.Tombstones.Highest()
 }
 
 // View has the cluster's watermarks as far as one node's catalog has applied the log. After a restart or a state transfer, the view can be
@@ -94,22 +79,14 @@ type View struct {
 	Complete bool
 }
 
-// PermittedTombstones returns the index up to which the cluster permits a node with this durable state to remove the tombstones of a topic.
-// aged is the value that v.Tombstones had when the topic's delete.retention.ms began to count. [Compacted.Removable] adds the cleaner's own condition.
-func (v View) PermittedTombstones(durable State, aged uint64) uint64 {
-	if durable.UsedRaise < v.LastRaise.Index {
-		return 0 // after a crash, the node would not know that tombstones are missing
+// PermittedTombstones says how far the cluster permits a node with this durable state to remove tombstones.
+// aged is the value that v.Tombstones had one delete.retention.ms ago. [Topic.Removable] adds the other conditions.
+func (v View) PermittedTombstones(durable State, aged PerTopic) PerTopic {
+	if durable.UsedRaise < v.LastRaise {
+		return PerTopic{} // after a crash, the node would not know that tombstones are missing
 	}
 	// Only the saved Compacted allows for the old records that an unfinished repair has admitted, but has not written yet.
-	return min(aged, v.Tombstones, durable.Compacted.In(v.Epoch))
-}
-
-// MayClean reports whether a cleaner with this progress may run on a log that ends at index last. While the catalog replays entries from
-// before the cleaner's epoch, an old epoch would look like a new one, and the cleaner would discard progress on which the cluster relies.
-// An epoch beyond the end of the log never arrives: the log was restored to an earlier entry.
-func (v View) MayClean(done Compacted, last uint64) bool {
-	replaying := v.Applied < done.Epoch && done.Epoch <= last
-	return v.Complete && !replaying
+	return aged.Min(v.Tombstones).Min(durable.Compacted)
 }
 
 // Outdated reports whether a log with this value of [Progress.Purged] may have aborted batches that the catalog no longer recognizes.

@@ -10,7 +10,8 @@ const (
 	old                  // a value, an aborted batch or a tiered batch: see subject
 	deletion             // the tombstone of the value, or the marker of the abort
 
-	maxControls = 3
+	maxControls = 4
+	topicID     = 7 // of the value
 )
 
 // subject says why the record at index old may be removed.
@@ -24,12 +25,12 @@ const (
 
 // faults counts what may still happen in a run.
 type faults struct {
-	crashes, repairs, lostDisks, epochs int
+	crashes, repairs, lostDisks int
 	// absences is the number of grants that ignore other members, because they are away or their reports are out of date.
 	absences int
-	// policyChanges is 1 if the topic may stop being compacted.
+	// policyChanges is how often the topic's compaction may be turned on or off.
 	policyChanges int
-	// partialCompactions lets compactions end before the tombstone, so that one epoch can have two raises.
+	// partialCompactions lets compactions hold the topic before its tombstone while the other topics go on.
 	partialCompactions bool
 }
 
@@ -40,12 +41,11 @@ type cluster struct {
 }
 
 type shared struct {
-	subject        subject
-	left           faults
-	views          [1 + maxControls]View // after the entry at index deletion, and after each control entry
-	controls       uint64
-	compactedLater bool // the topic becomes compacted only with the first new epoch
-	uncompacted    bool // the topic has stopped being compacted
+	subject  subject
+	left     faults
+	views    [1 + maxControls]View // after the entry at index deletion, and after each control entry
+	controls uint64
+	topics   [1 + maxControls]Topic // like views
 }
 
 // disk is the part of a replica that survives a crash, besides Node.Durable.
@@ -78,6 +78,7 @@ type response struct {
 // newCluster returns a cluster in which the third node has only the entries up to an index.
 func newCluster(s subject, f faults, last uint64) cluster {
 	c := cluster{shared: shared{subject: s, left: f}}
+	c.topics[0] = Topic{ID: topicID, Compact: true}
 	for i, last := range []uint64{deletion, deletion, last} {
 		r := &c.nodes[i]
 		for r.last < last {
@@ -100,6 +101,8 @@ func (c *cluster) view(r *replica) View {
 	return v
 }
 
+func (c *cluster) topic(r *replica) Topic { return c.topics[max(r.applied, deletion)-deletion] }
+
 func (c *cluster) mayLead(r *replica) bool {
 	return r.applied == c.end() && r.snapshot == 0 && !r.node.Outdated(c.view(r))
 }
@@ -110,7 +113,7 @@ func (c *cluster) appendControl(effect func(index uint64, v *View)) bool {
 		return false
 	}
 	c.controls++
-	c.views[c.controls] = c.views[c.controls-1]
+	c.views[c.controls], c.topics[c.controls] = c.views[c.controls-1], c.topics[c.controls-1]
 	effect(c.end(), &c.views[c.controls])
 	return true
 }
@@ -162,8 +165,12 @@ var ownSteps = []step{
 		return true
 	}},
 
-	{"compacts up to the value", func(c *cluster, r, _ *replica) bool { return c.left.partialCompactions && c.compact(r, old) }},
-	{"compacts up to the tombstone", func(c *cluster, r, _ *replica) bool { return c.compact(r, deletion) }},
+	{"compacts, but holds the topic", func(c *cluster, r, _ *replica) bool { return c.left.partialCompactions && c.compact(r, deletion, old) }},
+	{"compacts up to the tombstone", func(c *cluster, r, _ *replica) bool { return c.compact(r, deletion, deletion) }},
+	{"compacts up to the change of policy", func(c *cluster, r, _ *replica) bool {
+		since := c.topic(r).Since
+		return since > 0 && c.compact(r, since, since)
+	}},
 	{"removes the tombstone", (*cluster).removeTombstone},
 	{"purges the aborted batch", (*cluster).purge},
 	{"drops the tiered batch", func(c *cluster, r, _ *replica) bool {
@@ -181,18 +188,15 @@ var ownSteps = []step{
 	{"records the object", func(c *cluster, r, _ *replica) bool {
 		return c.subject == tieredBatch && c.controls == 0 && c.appendControl(func(index uint64, v *View) { v.Recorded = index })
 	}},
-	{"makes a topic compacted", func(c *cluster, r, _ *replica) bool {
-		return c.left.epochs > 0 && c.mayLead(r) && c.appendControl(func(index uint64, v *View) {
-			c.left.epochs--
-			v.BeginEpoch(index)
+	{"changes the policy", func(c *cluster, r, _ *replica) bool {
+		return c.left.policyChanges > 0 && c.mayLead(r) && c.appendControl(func(index uint64, v *View) {
+			c.left.policyChanges--
+			if t := &c.topics[c.controls]; t.Compact {
+				t.TurnOff(v.Limits)
+			} else {
+				t.TurnOn(index)
+			}
 		})
-	}},
-	{"turns compaction off", func(c *cluster, _, _ *replica) bool {
-		if !spend(&c.left.policyChanges) {
-			return false
-		}
-		c.uncompacted = true
-		return true
 	}},
 
 	{"finds damage in the old segment", func(c *cluster, r, _ *replica) bool { return c.beginRepair(r, old) }},
@@ -231,11 +235,7 @@ func (c *cluster) save(r *replica) {
 	r.tellCleaner()
 }
 
-func (r *replica) tellCleaner() {
-	if index := r.node.TakeReplaced(); index > 0 {
-		r.tracker.Replaced(index)
-	}
-}
+func (r *replica) tellCleaner() { r.tracker.Replaced(r.node.TakeReplaced()) }
 
 // forgetCounters clears the counters that detect a repair during a purge or a read. Each of these is a single step of the model,
 // so the counters would only multiply its states.
@@ -252,29 +252,26 @@ func (c *cluster) noteProgress(r *replica) {
 	r.node.NoteProgress(c.view(r), r.tracker.Progress(), repair, r.snapshot > 0)
 }
 
-// compacts reports whether the topic of the value is compacted in an epoch.
-func (c *cluster) compacts(epoch uint64) bool {
-	return !c.uncompacted && (epoch > 0 || !c.compactedLater)
-}
-
-func (c *cluster) compact(r *replica, limit uint64) bool {
-	v, done := c.view(r), r.tracker.Progress().Compacted
-	if c.subject != deletedValue || !v.MayClean(done, c.end()) || limit > r.last || limit < done.In(v.Epoch) {
+// compact compacts the other topics up to index limit, and the topic of the value up to index reached.
+func (c *cluster) compact(r *replica, limit, reached uint64) bool {
+	if c.subject != deletedValue || !c.view(r).Complete || limit > r.applied {
 		return false
 	}
 	r.tracker.BeginCompaction()
-	if limit == deletion && done.In(v.Epoch) < deletion && c.compacts(v.Epoch) { // a compaction looks only at keys that are new to it
+	t := c.topic(r)
+	isNew := t.Resume(r.tracker.Progress().Compacted.Of(topicID)) < deletion // a compaction looks only at keys that are new to it
+	if isNew && min(reached, t.Horizon()) >= deletion {
 		r.has[old] = false
 	}
-	r.tracker.FinishCompaction(Compacted{limit, v.Epoch})
+	r.tracker.FinishCompaction(NewPerTopic(limit, Exception{topicID, t.Reportable(reached)}))
 	c.noteProgress(r)
 	return true
 }
 
 func (c *cluster) removeTombstone(r, _ *replica) bool {
 	v, done := c.view(r), r.tracker.Progress().Compacted
-	permitted := v.PermittedTombstones(r.node.Durable(), math.MaxUint64) // delete.retention.ms is 0
-	if !r.has[deletion] || !c.compacts(v.Epoch) || done.Epoch != v.Epoch || done.Removable(permitted) < deletion {
+	permitted := v.PermittedTombstones(r.node.Durable(), v.Tombstones) // delete.retention.ms is 0
+	if !r.has[deletion] || c.topic(r).Removable(permitted, done) < deletion {
 		return false
 	}
 	r.has[deletion] = false
@@ -395,7 +392,7 @@ func (c *cluster) checkResponse(r, _ *replica) bool {
 	case r.snapshot > 0:
 		c.continueTransfer(r)
 	default:
-		switch r.node.Admit(v, &r.repair, from, segment-1, segment) {
+		switch r.node.Admit(v, &r.repair, from, segment-1) {
 		case Write:
 			r.response = response{arrived: true, admitted: true, hasRecord: r.response.hasRecord}
 		case SaveFirst:
@@ -450,7 +447,7 @@ func (c *cluster) violation(r *replica) string {
 	switch {
 	case c.subject == deletedValue && r.last == deletion && r.has[old] && !r.has[deletion]:
 		return "the deleted key is back"
-	case c.subject == deletedValue && r.has[old] && durable.Compacted.Index >= deletion && c.compacts(durable.Compacted.Epoch):
+	case c.subject == deletedValue && r.has[old] && c.topics[c.controls].counted(durable.Compacted) >= deletion:
 		return "the saved Compacted is too high"
 	case c.subject == abortedBatch && r.has[old] && v.Forgotten >= old && v.KnowsOutcomes(durable):
 		return "the aborted batch is visible"

@@ -6,7 +6,8 @@ type State struct {
 	Progress
 	// UsedRaise is the newest raise with whose limit the files may have lost tombstones, on this node or on the source of a state transfer.
 	UsedRaise uint64
-	// MetRaise is the newest raise up to whose limit the log has been compacted. Unlike Compacted, it survives a new epoch.
+	// MetRaise is the newest raise up to whose limit the log has been compacted. Unlike Compacted, it survives a repair,
+	// and a state transfer inherits it.
 	MetRaise uint64
 	// Tiered is the index of the last entry with objects whose batches may have left the files.
 	Tiered uint64
@@ -30,10 +31,10 @@ func (s State) MayDropTiered(index uint64) bool { return index <= s.Tiered }
 
 // Node owns the watermarks of one node. Its methods take the present [View] of the node's catalog.
 type Node struct {
-	current      State  // what the next save writes
-	saving       State  // the last result of BeginSave
-	durable      State  // what the node would start with after a crash
-	replacedFrom uint64 // see TakeReplaced
+	current  State   // what the next save writes
+	saving   State   // the last result of BeginSave
+	durable  State   // what the node would start with after a crash
+	replaced Ceiling // see TakeReplaced
 }
 
 // NewNode returns the watermarks of a node that has started with this state.
@@ -47,68 +48,63 @@ func (n *Node) Durable() State { return n.durable }
 
 // Report returns the progress on which the leader may rely, because it holds both now and after a crash.
 func (n *Node) Report() Progress {
-	compacted := n.current.Compacted
-	compacted.Index = min(compacted.Index, n.durable.Compacted.In(compacted.Epoch))
-	return Progress{Compacted: compacted, Purged: n.durable.Purged}
+	return Progress{Compacted: n.current.Compacted.Min(n.durable.Compacted), Purged: n.durable.Purged}
 }
 
 // NoteProgress records the progress of the node's [Tracker]. repair is the unfinished repair or nil, and transferring says that a state
 // transfer is running. Both can still add records that the cleaner has not seen.
 func (n *Node) NoteProgress(v View, p Progress, repair *Repair, transferring bool) {
-	if n.replacedFrom > 0 { // the tracker does not know yet
-		p.Compacted.Index = min(p.Compacted.Index, n.replacedFrom-1)
-	}
+	p.Compacted = n.replaced.limit(p.Compacted) // the tracker does not know yet
 	if repair != nil {
-		p.Compacted.Index = min(p.Compacted.Index, repair.limit(p.Compacted.Epoch))
+		p.Compacted = repair.admitted.limit(p.Compacted)
 	}
-	if p.Compacted.Epoch != n.current.Compacted.Epoch { // this is the last chance to use the old progress
-		n.noteMetRaise(v)
+	// After a state transfer, the cleaner begins at 0. Without this rule, all topics would wait until it has finished the slowest one.
+	n.noteMetRaise(v)
+	if n.current.MetRaise == v.LastRaise {
+		p.Compacted = p.Compacted.Max(v.Tombstones)
 	}
 	n.setCompacted(p.Compacted)
 
-	receiving := n.replacedFrom > 0 || repair != nil || transferring
+	receiving := n.replaced.set || repair != nil || transferring
 	if !receiving && !n.Outdated(v) { // the cleaner of an outdated log cannot recognize all aborted batches
 		n.current.Purged = max(n.current.Purged, p.Purged)
 	}
 }
 
-// TakeReplaced returns the index from which on the log must be compacted again since the last call, or 0. The caller must pass
+// TakeReplaced returns the ceiling for the entries that the log has admitted since the last call. The caller must pass
 // it to [Tracker.Replaced] before it writes entries of another node, and before the next [Node.NoteProgress].
-func (n *Node) TakeReplaced() uint64 {
-	index := n.replacedFrom
-	n.replacedFrom = 0
-	return index
+func (n *Node) TakeReplaced() Ceiling {
+	c := n.replaced
+	n.replaced = Ceiling{}
+	return c
 }
 
-func (n *Node) setCompacted(c Compacted) {
-	if c.Index < n.current.Compacted.Index {
+func (n *Node) setCompacted(c PerTopic) {
+	if !c.Covers(n.current.Compacted) {
 		n.current.setbacks++
 	}
 	n.current.Compacted = c
 }
 
-// lowerCompacted is called when the log gets entries that are compacted only up to this index.
-func (n *Node) lowerCompacted(index uint64) {
-	n.setCompacted(Compacted{min(n.current.Compacted.Index, index), n.current.Compacted.Epoch})
-	if n.replacedFrom == 0 || index < n.replacedFrom {
-		n.replacedFrom = index + 1
-	}
+// lowerCompacted is called when the log gets entries that are compacted only this far.
+func (n *Node) lowerCompacted(to PerTopic) {
+	n.setCompacted(n.current.Compacted.Min(to))
+	n.replaced = n.replaced.with(to)
 }
 
 // Behind reports whether the log may have a record whose tombstone is gone on another node, as far as this node knows.
 func (n *Node) Behind(v View) bool {
-	return n.current.MetRaise < v.LastRaise.Index && !n.meetsNewRaise(v)
+	return n.current.MetRaise < v.LastRaise && !n.meetsNewRaise(v)
 }
 
 // meetsNewRaise reports whether the log is compacted up to the limit of the last raise, and MetRaise does not say so yet.
 func (n *Node) meetsNewRaise(v View) bool {
-	done, raise := n.current.Compacted, v.LastRaise
-	return n.current.MetRaise < raise.Index && done.Epoch >= raise.Epoch && done.Index >= raise.Tombstones
+	return n.current.MetRaise < v.LastRaise && n.current.Compacted.Covers(v.Tombstones)
 }
 
 func (n *Node) noteMetRaise(v View) {
 	if n.meetsNewRaise(v) {
-		n.current.MetRaise = v.LastRaise.Index
+		n.current.MetRaise = v.LastRaise
 	}
 }
 
@@ -124,9 +120,9 @@ func (n *Node) NeedsSave(v View, durableIndex uint64) bool {
 func (n *Node) caughtUp(v View, durableIndex uint64) State {
 	s := n.current
 	if n.meetsNewRaise(v) {
-		s.MetRaise = v.LastRaise.Index
+		s.MetRaise = v.LastRaise
 	}
-	s.UsedRaise = max(s.UsedRaise, v.LastRaise.Index)
+	s.UsedRaise = max(s.UsedRaise, v.LastRaise)
 	s.Tiered = max(s.Tiered, min(v.Recorded, durableIndex)) // the entry with an object must survive a crash before its batches go
 	return s
 }
@@ -141,7 +137,7 @@ func (n *Node) BeginSave(v View, durableIndex uint64) State {
 // BeginReset is like [Node.BeginSave] for a write that also empties the log, which then continues after this index.
 func (n *Node) BeginReset(v View, durableIndex, after uint64) State {
 	n.current = n.caughtUp(v, durableIndex)
-	n.lowerCompacted(after)
+	n.lowerCompacted(NewPerTopic(after))
 	n.current.setbacks++
 	n.current.MetRaise = 0
 	n.current.Purged = max(n.current.Purged, after)
@@ -163,8 +159,8 @@ func (n *Node) ResumeAlone(v View, last uint64) (durable State, ok bool) {
 	if last < s.Tiered {
 		return State{}, false
 	}
-	if s.Compacted.Index > last {
-		n.lowerCompacted(last)
+	if s.Compacted.Highest() > last {
+		n.lowerCompacted(NewPerTopic(last))
 	}
 	s.UsedRaise = min(s.UsedRaise, last)
 	s.MetRaise = min(s.MetRaise, last)

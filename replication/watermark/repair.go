@@ -1,36 +1,20 @@
 package watermark
 
-import "math"
-
 // Repair has the watermarks of a repair that replaces a damaged segment with cleaned entries from several nodes. It is not saved:
 // after a crash, the node has either the old segment or the new one, and its saved state is true of both. The zero value
 // is a repair that has just begun.
 type Repair struct {
-	admitted  bool      // it has admitted entries of other nodes
-	compacted Compacted // of these entries
+	admitted Ceiling // of the entries of other nodes that it has admitted
 	// fromStartAt is the raise at which the node began to replace all earlier segments too, or 0.
 	fromStartAt uint64
-}
-
-// limit returns the highest value of Compacted that is true of the admitted entries in an epoch.
-func (r *Repair) limit(epoch uint64) uint64 {
-	switch {
-	case !r.admitted:
-		return math.MaxUint64
-	case r.compacted.Epoch < epoch: // the sender had skipped a topic that is compacted now
-		return 0
-	}
-	return r.compacted.Index
 }
 
 // MayKeepOwnEntries reports whether the new segment may have undamaged entries of the old one.
 func (r *Repair) MayKeepOwnEntries() bool { return r.fromStartAt == 0 }
 
-// MayMix reports whether a repair may use this source: both nodes are in the same epoch and know the same raise, which this node has saved.
+// MayMix reports whether a repair may use this source: both nodes know the same raise, which this node has saved.
 func (n *Node) MayMix(v View, from Source) bool {
-	sameEpoch := from.Compacted.Epoch == v.Epoch && v.Epoch >= n.current.Compacted.Epoch
-	sameRaise := from.Raise == v.LastRaise.Index && from.Raise <= n.durable.UsedRaise
-	return n.knowsUsedRaise(v) && sameEpoch && sameRaise
+	return n.knowsUsedRaise(v) && from.Raise == v.LastRaise && from.Raise <= n.durable.UsedRaise
 }
 
 // Admission says what a repair must do with the entries of another node.
@@ -49,23 +33,20 @@ const (
 	GiveUp
 )
 
-// Admit decides about the entries after one index and up to another, from a source that has passed [Node.MayMix].
-func (n *Node) Admit(v View, r *Repair, from Source, after, through uint64) Admission {
+// Admit decides about the entries after an index, from a source that has passed [Node.MayMix].
+func (n *Node) Admit(v View, r *Repair, from Source, after uint64) Admission {
 	if r.fromStartAt > 0 && r.fromStartAt != from.Raise {
 		return GiveUp
 	}
-	needsTombstonesAfter := max(n.current.Compacted.In(v.Epoch), after)
-	missingTombstonesUpTo := min(v.LastRaise.Tombstones, through)
-	if r.fromStartAt == 0 && n.Behind(v) && needsTombstonesAfter < missingTombstonesUpTo {
+	if r.fromStartAt == 0 && n.Behind(v) && after < v.Tombstones.Highest() {
 		*r = Repair{fromStartAt: from.Raise}
 		return ReplaceFromStart
 	}
-	offered := max(from.Compacted.Index, after)
-	mix := Compacted{min(offered, r.limit(v.Epoch)), v.Epoch}
-	if r.admitted && mix == r.compacted {
+	mix := r.admitted.with(from.Compacted.Max(NewPerTopic(after)))
+	if mix == r.admitted {
 		return Write
 	}
-	r.admitted, r.compacted = true, mix
+	r.admitted = mix
 	n.allowFor(v, r)
 	return SaveFirst
 }
@@ -73,18 +54,14 @@ func (n *Node) Admit(v View, r *Repair, from Source, after, through uint64) Admi
 // NoteWritten is called after each write to the new segment, even if the repair was abandoned during the write. The cleaner may
 // have compacted the old segment since [Node.Admit].
 func (n *Node) NoteWritten(v View, r *Repair) {
-	if r.admitted {
+	if r.admitted.set {
 		n.allowFor(v, r)
 	}
 }
 
-// allowFor lowers Compacted to that of the admitted entries. That may be 0 in a new epoch, so it first records a raise that
-// the node has met.
+// allowFor lowers Compacted to that of the admitted entries. That may be below the limit of a raise that both nodes have met, so it
+// records the raise first.
 func (n *Node) allowFor(v View, r *Repair) {
 	n.noteMetRaise(v)
-	if !v.Complete { // the catalog was emptied, so the cleaner may be in a later epoch than the view
-		n.lowerCompacted(0)
-		return
-	}
-	n.lowerCompacted(r.limit(v.Epoch))
+	n.lowerCompacted(r.admitted.compacted)
 }

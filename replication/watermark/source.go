@@ -2,8 +2,8 @@ package watermark
 
 // Source has the watermarks with which a node sends cleaned entries to another one, for a [Repair] or a [Transfer].
 type Source struct {
-	// Compacted is the sender's progress in the epoch of its view, from before it read the entries.
-	Compacted Compacted
+	// Compacted is the sender's progress from before it read the entries.
+	Compacted PerTopic
 	// Raise is the last raise that the sender knows. It has met this raise, and has used no later one.
 	Raise uint64
 	// Decided is an index up to which the entries have no batch of an aborted or an open transaction.
@@ -22,8 +22,8 @@ func (n *Node) Offer(v View) (Source, bool) {
 		return Source{}, false
 	}
 	return Source{
-		Compacted: Compacted{n.current.Compacted.In(v.Epoch), v.Epoch},
-		Raise:     v.LastRaise.Index,
+		Compacted: n.current.Compacted,
+		Raise:     v.LastRaise,
 		Decided:   n.current.Purged,
 		Forgotten: v.Forgotten,
 		setbacks:  n.current.setbacks,
@@ -39,7 +39,7 @@ func (n *Node) knowsUsedRaise(v View) bool { return v.Complete && v.Applied >= n
 func (s *Source) Confirm(v View, durable State, decided uint64) bool {
 	s.Decided = max(s.Decided, decided)
 	s.Tiered = durable.Tiered
-	return v.Complete && v.LastRaise.Index == s.Raise && durable.setbacks <= s.setbacks
+	return v.Complete && v.LastRaise == s.Raise && durable.setbacks <= s.setbacks
 }
 
 // KeepsPurged reports whether the node can accept entries up to index through without breaking its promise of Purged.

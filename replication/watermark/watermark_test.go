@@ -2,6 +2,7 @@ package watermark
 
 import (
 	"math"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -10,10 +11,19 @@ import (
 
 // These tests cover what the model leaves out or treats as one step, and that the rules permit as much as they should.
 
-// raised is the view after entry 50 has raised the limit for tombstones to 20, in epoch 5.
-var raised = View{Limits: Limits{Clean: 40, Tombstones: 20, Epoch: 5, LastRaise: Raise{50, 5, 20}}, Applied: 50, Complete: true}
+// raised is the view after entry 50 has raised the limit for tombstones to 20.
+var raised = View{Limits: Limits{Clean: 40, Tombstones: at(20), LastRaise: 50}, Applied: 50, Complete: true}
 
-func compactedTo(index uint64) Progress { return Progress{Compacted: Compacted{index, raised.Epoch}} }
+// at returns a shared value with exceptions, which are pairs of a topic and an index.
+func at(shared uint64, pairs ...uint64) PerTopic {
+	var list []Exception
+	for pair := range slices.Chunk(pairs, 2) {
+		list = append(list, Exception{uint32(pair[0]), pair[1]})
+	}
+	return NewPerTopic(shared, list...)
+}
+
+func compactedTo(index uint64) Progress { return Progress{Compacted: at(index)} }
 
 // savedNode returns a node that has saved its progress in the view raised.
 func savedNode(p Progress) *Node {
@@ -24,56 +34,96 @@ func savedNode(p Progress) *Node {
 
 func TestLimits(t *testing.T) {
 	var l Limits
-	l.BeginEpoch(5)
-	l.Apply(50, Grant{40, 20, 5})
-	for _, g := range []Grant{{40, 20, 5}, {39, 19, 5}, {0, 30, 0}} {
+	l.Apply(50, Grant{40, at(20)})
+	for _, g := range []Grant{{40, at(20)}, {39, at(19)}, {0, at(20, 7, 5)}} {
+		require.False(t, l.RaisedBy(g))
 		l.Apply(60, g)
 		require.Equal(t, raised.Limits, l)
 	}
-	require.Equal(t, []bool{false, true, true}, []bool{l.RaisedBy(Grant{40, 20, 5}), l.RaisedBy(Grant{41, 0, 5}), l.RaisedBy(Grant{0, 21, 5})})
+	require.True(t, l.RaisedBy(Grant{Clean: 41}))
+	require.True(t, l.RaisedBy(Grant{Tombstones: at(21)}))
 	require.Equal(t, []uint64{40, 35, 29, 25}, []uint64{l.Cleanable(0, 99), l.Cleanable(0, 35), l.Cleanable(30, 99), l.Cleanable(30, 25)})
 
-	l.BeginEpoch(70)
-	require.Equal(t, Limits{Clean: 40, Epoch: 70, LastRaise: raised.LastRaise}, l)
-	require.EqualValues(t, 20, l.RequiredCompaction(Compacted{19, 70}))
-	require.Zero(t, l.RequiredCompaction(Compacted{20, 70}))
+	l.Apply(70, Grant{Tombstones: at(30, 7, 5)})
+	require.Equal(t, Limits{40, at(30, 7, 20), 70}, l)
+	require.EqualValues(t, 30, l.RequiredCompaction(at(40, 7, 19)))
+	require.Zero(t, l.RequiredCompaction(at(30, 7, 20)))
 	l.Bootstrap(80)
-	require.Equal(t, Limits{Clean: 80, Epoch: 70, LastRaise: Raise{Index: 81}}, l)
+	require.Equal(t, Limits{Clean: 80, LastRaise: 81}, l)
+}
+
+func TestTopicIsTurnedOffAndOn(t *testing.T) {
+	each := func(f func(uint64) uint64, indexes ...uint64) (results []uint64) {
+		for _, index := range indexes {
+			results = append(results, f(index))
+		}
+		return results
+	}
+	topic := Topic{ID: 7, Compact: true}
+	topic.TurnOff(Limits{Tombstones: at(30, 7, 20)})
+	require.EqualValues(t, 20, topic.Horizon())
+	require.EqualValues(t, 20, topic.Required(Limits{Tombstones: at(90)}))
+	require.Zero(t, topic.Removable(at(90), at(90)))
+	require.False(t, topic.MayTier(at(90, 7, 19)))
+	require.True(t, topic.MayTier(at(20)))
+
+	topic.TurnOn(100)
+	require.Equal(t, []uint64{0, 20, 20, 100}, each(topic.Resume, 19, 20, 99, 100))
+	require.Equal(t, []uint64{19, 99, 99, 100}, each(topic.Reportable, 19, 20, 99, 100))
+	require.Zero(t, topic.Removable(at(99), at(200)))
+	require.Zero(t, topic.Removable(at(200), at(99)))
+	require.EqualValues(t, 100, topic.Removable(at(100), at(200)))
+	topic.TurnOff(Limits{Tombstones: at(99)})
+	require.EqualValues(t, 20, topic.Frozen, "records that were appended without compaction stay")
+}
+
+// The cleaner of a new node needs long for one topic. The leader can still raise the limit of the others.
+func TestSlowTopicAfterTransfer(t *testing.T) {
+	for leaderMet, want := range map[uint64]PerTopic{50: at(40, 7, 20), 0: at(40, 7, 0)} {
+		n := &Node{}
+		n.FinishTransfer(Transfer{SourceRaise: 50, LeaderMetRaise: leaderMet})
+		n.NoteProgress(raised, Progress{Compacted: at(40, 7, 0)}, nil, false)
+		n.FinishSave(n.BeginSave(raised, 50))
+		require.Equal(t, want, n.Report().Compacted)
+	}
+}
+
+// A repair lowers only the topics in which the sender has come less far. Otherwise a raise in flight would leave the node behind.
+func TestRepairKeepsOtherTopics(t *testing.T) {
+	n := savedNode(Progress{Compacted: at(40, 7, 25)})
+	from, _ := savedNode(Progress{Compacted: at(40, 8, 22)}).Offer(raised)
+	n.Admit(raised, &Repair{}, from, 23)
+	require.Equal(t, at(40, 7, 25, 8, 23), n.Current().Compacted)
 }
 
 func TestViewWaitsForTheCatalog(t *testing.T) {
-	require.True(t, raised.MayClean(Compacted{Epoch: 50}, 60))
-	require.False(t, raised.MayClean(Compacted{Epoch: 60}, 60))
-	require.True(t, raised.MayClean(Compacted{Epoch: 61}, 60))
 	require.True(t, raised.KnowsObjects(State{Tiered: 50}))
 	require.False(t, raised.KnowsObjects(State{Tiered: 51}))
 
 	loading := View{Applied: 50}
-	require.False(t, loading.MayClean(Compacted{}, 60))
 	require.False(t, loading.KnowsObjects(State{Tiered: 1}))
 	require.True(t, loading.KnowsObjects(State{}))
 }
 
 func TestPlan(t *testing.T) {
 	usual := Constraints{Uploaded: math.MaxUint64, HasCompactedTopics: true}
-	at := func(index uint64) Compacted { return compactedTo(index).Compacted }
 	for name, test := range map[string]struct {
 		Member
 		Constraints
 		clean, tombstones uint64
 	}{
-		"in sync":              {Member{Match: 99, Compacted: at(99)}, usual, 90, 30},
-		"lagging":              {Member{Match: 45, Compacted: at(20)}, usual, 45, 20},
-		"below the last raise": {Member{Match: 45, Compacted: at(19)}, usual, 45, 0},
-		"in an old epoch":      {Member{Match: 99, Compacted: Compacted{Index: 99}}, usual, 90, 0},
-		"away":                 {Member{Away: true}, usual, 90, 30},
-		"back":                 {Member{Away: true, Reachable: true}, usual, 90, 0},
-		"repair":               {Member{Match: 45, Compacted: at(25)}, Constraints{AwaitedByRepairs: 60, Uploaded: 70}, 60, 0},
-		"upload":               {Member{Match: 45}, Constraints{AwaitedByRepairs: 60, Uploaded: 55}, 55, 0},
+		"in sync":               {Member{Match: 99, Compacted: at(99)}, usual, 90, 30},
+		"lagging":               {Member{Match: 45, Compacted: at(21)}, usual, 45, 21},
+		"below the last raise":  {Member{Match: 45, Compacted: at(19)}, usual, 45, 0},
+		"below it in one topic": {Member{Match: 99, Compacted: at(99, 7, 19)}, usual, 90, 0},
+		"away":                  {Member{Away: true}, usual, 90, 30},
+		"back":                  {Member{Away: true, Reachable: true}, usual, 90, 0},
+		"repair":                {Member{Match: 45, Compacted: at(25)}, Constraints{AwaitedByRepairs: 60, Uploaded: 70}, 60, 0},
+		"upload":                {Member{Match: 45}, Constraints{AwaitedByRepairs: 60, Uploaded: 55}, 55, 0},
 	} {
 		plan := NewPlan(raised.Limits, 90, at(30))
 		plan.Include(test.Member)
-		require.Equal(t, Grant{test.clean, test.tombstones, raised.Epoch}, plan.Grant(test.Constraints), name)
+		require.Equal(t, Grant{test.clean, at(test.tombstones)}, plan.Grant(test.Constraints), name)
 	}
 	quiet := NewPlan(raised.Limits, 0, at(30))
 	require.True(t, quiet.WaitsFor(39))
@@ -81,27 +131,27 @@ func TestPlan(t *testing.T) {
 }
 
 func TestRepairOvertakesCleaner(t *testing.T) {
-	tracker := NewTracker(Compacted{Index: 30})
+	tracker := NewTracker(at(30))
 	purge := tracker.BeginPurge()
 	purge.Index = 25
 	require.True(t, tracker.AdvancePurge(purge))
-	require.Zero(t, tracker.BeginCompaction())
-	for _, index := range []uint64{20, 11, 15} {
-		tracker.Replaced(index)
+	require.False(t, tracker.BeginCompaction())
+	for _, index := range []uint64{20, 10, 15} {
+		tracker.Replaced(NewCeiling(at(index)))
 	}
-	tracker.FinishCompaction(Compacted{Index: 40})
+	tracker.FinishCompaction(at(40))
 	require.False(t, tracker.AdvancePurge(purge))
-	require.Equal(t, Progress{Compacted: Compacted{Index: 10}}, tracker.Progress())
+	require.Equal(t, Progress{Compacted: at(10)}, tracker.Progress())
 
-	require.EqualValues(t, 11, tracker.BeginCompaction())
-	tracker.FinishCompaction(Compacted{Index: 40})
-	require.EqualValues(t, 40, tracker.Progress().Compacted.Index)
-	tracker.Replaced(0)
+	require.True(t, tracker.BeginCompaction())
+	tracker.FinishCompaction(at(40))
+	require.EqualValues(t, 40, tracker.Progress().Compacted.Highest())
+	tracker.Replaced(NewCeiling(at(0)))
 	require.Zero(t, tracker.Progress())
 }
 
 func TestSaveInFlight(t *testing.T) {
-	n, v, next := savedNode(compactedTo(20)), raised, Progress{Compacted{30, 5}, 25}
+	n, v, next := savedNode(compactedTo(20)), raised, Progress{at(30), 25}
 	n.NoteProgress(v, next, nil, false)
 	v.Recorded = 48
 	saving := n.BeginSave(v, 45)
@@ -118,13 +168,13 @@ func TestAdmit(t *testing.T) {
 	offer, _ := n.Offer(raised)
 	for _, compacted := range []uint64{25, 22} {
 		from, _ := savedNode(compactedTo(compacted)).Offer(raised)
-		require.Equal(t, SaveFirst, n.Admit(raised, r, from, 0, 40))
-		require.Equal(t, Write, n.Admit(raised, r, from, 0, 40))
+		require.Equal(t, SaveFirst, n.Admit(raised, r, from, 0))
+		require.Equal(t, Write, n.Admit(raised, r, from, 0))
 	}
 	require.True(t, r.MayKeepOwnEntries())
-	n.NoteProgress(raised, Progress{Compacted{30, 5}, 9}, nil, false)
+	n.NoteProgress(raised, Progress{at(30), 9}, nil, false)
 	require.Equal(t, compactedTo(22), n.Current().Progress, "the cleaner does not know of the repair yet")
-	require.EqualValues(t, 23, n.TakeReplaced())
+	require.Equal(t, NewCeiling(at(22)), n.TakeReplaced())
 	require.Zero(t, n.TakeReplaced())
 
 	require.True(t, offer.Confirm(raised, n.Durable(), 7), "the repair writes only after the save")
@@ -136,13 +186,12 @@ func TestAdmit(t *testing.T) {
 func TestAdmitWhileBehind(t *testing.T) {
 	n, r := savedNode(compactedTo(10)), &Repair{}
 	from, _ := savedNode(compactedTo(30)).Offer(raised)
-	require.Equal(t, SaveFirst, n.Admit(raised, &Repair{}, from, 0, 10), "the node has compacted these entries")
-	require.Equal(t, SaveFirst, n.Admit(raised, &Repair{}, from, 20, 30), "they have all their tombstones")
-	require.Equal(t, ReplaceFromStart, n.Admit(raised, r, from, 10, 11))
+	require.Equal(t, SaveFirst, n.Admit(raised, &Repair{}, from, 20), "they have all their tombstones")
+	require.Equal(t, ReplaceFromStart, n.Admit(raised, r, from, 10))
 	require.False(t, r.MayKeepOwnEntries())
-	require.Equal(t, SaveFirst, n.Admit(raised, r, from, 10, 11))
+	require.Equal(t, SaveFirst, n.Admit(raised, r, from, 10))
 	from.Raise++
-	require.Equal(t, GiveUp, n.Admit(raised, r, from, 11, 12))
+	require.Equal(t, GiveUp, n.Admit(raised, r, from, 11))
 }
 
 func TestTransfer(t *testing.T) {
@@ -155,7 +204,7 @@ func TestTransfer(t *testing.T) {
 	require.False(t, transfer.Prefers(Source{Raise: 59}))
 
 	v := View{Recorded: 3}
-	require.Equal(t, State{Progress: Progress{Compacted{9, 5}, 9}, UsedRaise: 50, Tiered: 3, setbacks: 2}, n.BeginReset(v, 50, 9))
+	require.Equal(t, State{Progress: Progress{at(9), 9}, UsedRaise: 50, Tiered: 3, setbacks: 2}, n.BeginReset(v, 50, 9))
 	n.FinishTransfer(transfer)
 	require.Equal(t, []uint64{60, 60}, []uint64{n.Current().UsedRaise, n.Current().MetRaise})
 	n.Rejoin()
@@ -164,27 +213,20 @@ func TestTransfer(t *testing.T) {
 
 // The state file of a single server is newer than its segments.
 func TestResumeAlone(t *testing.T) {
-	n := NewNode(State{Progress: Progress{Compacted{Index: 90}, 90}, UsedRaise: 95, MetRaise: 95, Tiered: 40})
+	n := NewNode(State{Progress: Progress{at(90), 90}, UsedRaise: 95, MetRaise: 95, Tiered: 40})
 	_, ok := n.ResumeAlone(View{}, 39)
 	require.False(t, ok)
 	durable, ok := n.ResumeAlone(View{}, 40)
 	require.True(t, ok)
 	require.Equal(t, State{Progress: Progress{Purged: 40}, Tiered: 40}, durable.ForBackup())
-	require.Equal(t, State{Progress: Progress{Compacted{Index: 40}, 40}, UsedRaise: 40, MetRaise: 40, Tiered: 40, setbacks: 1}, n.Current())
-	require.EqualValues(t, 41, n.TakeReplaced())
+	require.Equal(t, State{Progress: Progress{at(40), 40}, UsedRaise: 40, MetRaise: 40, Tiered: 40, setbacks: 1}, n.Current())
+	require.Equal(t, NewCeiling(at(40)), n.TakeReplaced())
 }
 
-// A state transfer empties the catalog, whose view then looks like that of a cluster without raises and epochs.
+// A state transfer empties the catalog, whose view then looks like that of a cluster without raises.
 func TestEmptiedCatalog(t *testing.T) {
 	n, first := &Node{}, View{Complete: true}
 	offer, _ := n.Offer(first)
 	assert.False(t, offer.Confirm(View{}, n.Durable(), 0))
 	assert.False(t, offer.Confirm(first, n.BeginReset(View{}, 0, 0), 0))
-
-	n, r := &Node{}, &Repair{}
-	n.Admit(first, r, Source{Compacted: Compacted{Index: 30}}, 0, 40)
-	n.TakeReplaced()
-	n.NoteProgress(raised, compactedTo(40), r, false)
-	n.NoteWritten(View{}, r)
-	assert.EqualValues(t, 1, n.TakeReplaced(), "the entries are from the epoch before")
 }

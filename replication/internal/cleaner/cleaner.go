@@ -36,7 +36,7 @@ type Options struct {
 	// CompactionMemory is the number of bytes of memory for keys while Run compacts topics. A key of any length takes
 	// 48 bytes. If there are more keys, a compaction takes several rounds. Default: DefaultCompactionMemory.
 	CompactionMemory int64
-	// ReservedTopics are compacted even while other topics have more keys than fit into memory.
+	// ReservedTopics never count as expensive, so they never wait for a topic that does.
 	ReservedTopics []string
 	// Now returns the time of a clock that never jumps, and starts above 0. Default: the machine's.
 	Now func() time.Duration
@@ -44,7 +44,7 @@ type Options struct {
 	MinBound time.Duration
 	// Compacted is from the result of Cleaner.Progress before a restart, for the same log. It saves Run from compacting the
 	// log from its beginning. The zero value is always right.
-	Compacted watermark.Compacted
+	Compacted watermark.PerTopic
 	Logger    *slog.Logger // nil discards messages
 }
 
@@ -79,7 +79,7 @@ func New(o Options) *Cleaner {
 		start := time.Now()
 		o.Now = func() time.Duration { return time.Since(start) + time.Millisecond }
 	}
-	w := &workspace{log: o.Log, o: o, view: view{catalog: o.Catalog, epoch: o.Compacted.Epoch}}
+	w := &workspace{log: o.Log, o: o, view: view{catalog: o.Catalog}}
 	w.progress.tracker = watermark.NewTracker(o.Compacted)
 	c := &Cleaner{workspace: w}
 	c.sizes.catalog = o.Catalog
@@ -87,8 +87,8 @@ func New(o Options) *Cleaner {
 	c.inventory = inventory{workspace: w, sizes: &c.sizes, deadlines: &c.deadlines, known: map[span]content{}, stripped: map[uint32]straddle{}}
 	c.rewriter = rewriter{workspace: w, deadlines: &c.deadlines, inventory: &c.inventory}
 	c.compactor = compactor{
-		workspace: w, deadlines: &c.deadlines, inventory: &c.inventory, rewriter: &c.rewriter, otherWork: c.freeSpace,
-		last: *newCompaction(o.Compacted.Index, 0), unknownTombstones: true,
+		workspace: w, deadlines: &c.deadlines, inventory: &c.inventory, rewriter: &c.rewriter,
+		freeSpace: c.freeSpace, runAgain: c.tryRun, expensive: map[uint32]Reason{},
 	}
 	c.expired = expiry{log: o.Log, catalog: o.Catalog, retention: wholeRetention}
 	c.leaving = expiry{log: o.Log, catalog: o.Catalog, retention: localRetention}
@@ -97,7 +97,7 @@ func New(o Options) *Cleaner {
 
 // Run removes what can go now: the beginning of the log if it is dead, and dead batches and records from other segments
 // if there are enough to make that worth it. It compacts topics if enough was appended to them. It also does the work
-// whose deadline is near, and may then have [Cleaner.Needs]. Run can be called at any time; the next call continues unfinished work.
+// whose deadline is near, and may then have [Cleaner.Needs]. Run can be called at any time; the next call does the work that is left.
 // Deadlines hold if it is called at least six times within Options.MinBound.
 //
 // If a segment is damaged, or the disk is too full to clean it, Run goes on with the others, and returns the first of
@@ -113,59 +113,65 @@ func (c *Cleaner) Run() error {
 
 // runOnce does each kind of work once. It cleans only some of the segments that are due, so that the other work does not wait long.
 func (c *Cleaner) runOnce() error {
+	if err := c.tryRun(); err != nil {
+		return err
+	}
+	return c.problem
+}
+
+// tryRun is like runOnce, but returns only the errors with which Run must end.
+func (c *Cleaner) tryRun() error {
 	c.rewriter.forced = 0
-	if !c.catalog.Watermarks().MayClean(c.progress.compacted(), c.log.LastPlace().Index) {
+	c.failed, c.problem, c.stopped = map[uint64]bool{}, nil, nil
+	c.view.refresh()
+	if !c.watermarks.Complete {
 		return nil
 	}
-	if c.catalog.Watermarks().Recorded > c.log.DurableIndex() { // the batches of an object stay until its entry is durable
+	if c.watermarks.Recorded > c.log.DurableIndex() { // the batches of an object stay until its entry is durable
 		if err := c.log.Sync(); err != nil {
 			return err
 		}
 	}
-	c.failed, c.problem, c.stopped = map[uint64]bool{}, nil, nil
-	c.compactor.work, c.compactor.workAtPause, c.compactor.workAtQuickRound = 0, 0, 0
-	if c.view.refresh() {
-		c.compactor.restart()
-	}
 	c.lookAround()
 	err := c.runUnlessIdle()
-	if errors.Is(err, catalog.ErrIncomplete) {
-		err = nil // a later call continues
+	if errors.Is(err, catalog.ErrIncomplete) || errors.Is(err, errOvertaken) {
+		return nil // a later call continues
 	}
-	return cmp.Or(err, c.problem)
+	return err
 }
 
 func (c *Cleaner) run() error {
 	defer c.inventory.count()
 	limit := c.limit()
+	if err := c.compactor.updateLedger(); err != nil {
+		return err
+	}
 	if err := c.prepare(limit); err != nil {
 		return err
 	}
-	before := limit
-	if c.compactor.current != nil {
-		before = min(before, c.compactor.current.limit) // no segment may have entries from before and after the limit
-	}
-	if err := c.rewriter.rewrite(before, c.o.SegmentBytes); err != nil {
+	if err := c.rewriter.rewrite(limit); err != nil {
 		return err
 	}
-	if err := c.compactor.compact(c.compactor.compactionLimit(limit)); err != nil {
+	if err := c.compactor.compact(limit); err != nil {
 		return err
 	}
+	limit = c.limit() // the compaction may have taken long
 	if err := c.rewriter.purgeAborted(limit); err != nil {
 		return err
 	}
-	if err := c.rewriter.rewrite(limit, c.o.SegmentBytes); err != nil {
+	if err := c.rewriter.rewrite(limit); err != nil {
 		return err
 	}
 	return c.request(limit)
 }
 
-// freeSpace removes dead records during a pause of a compaction. It merges no segments, because the compaction relies on their bounds.
-func (c *Cleaner) freeSpace(limit uint64) error {
+// freeSpace removes dead records during a pause of a compaction.
+func (c *Cleaner) freeSpace() error {
+	limit := c.limit()
 	if err := c.prepare(limit); err != nil {
 		return err
 	}
-	if err := c.rewriter.rewrite(limit, 0); err != nil {
+	if err := c.rewriter.rewrite(limit); err != nil {
 		return err
 	}
 	return c.rewriter.purgeAborted(limit)

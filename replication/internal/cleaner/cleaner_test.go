@@ -99,10 +99,8 @@ func TestEnabled(t *testing.T) {
 	during = func() { n.change(catalog.Alter, "two", 0, compact) }
 	require.NoError(t, c.Run())
 	require.Nil(t, during)
-	require.Less(t, c.Progress().Compacted.Epoch, n.catalog.Reader().Watermarks().Epoch)
 	require.NoError(t, c.Run())
-	require.Equal(t, n.catalog.Reader().Watermarks().Epoch, c.Progress().Compacted.Epoch)
-	require.Positive(t, c.Progress().Compacted.Index)
+	require.Positive(t, c.Progress().Compacted.Of(1))
 	require.Less(t, n.sealedBytes(), int64(storage.MinSegmentBytes))
 	require.NoError(t, n.log.Close())
 }
@@ -124,7 +122,7 @@ func TestDamage(t *testing.T) {
 
 	c := New(Options{Log: n.log, Catalog: n.catalog.Reader(), SegmentBytes: storage.MinSegmentBytes})
 	require.ErrorIs(t, c.Run(), storage.ErrCorrupt)
-	require.Equal(t, s.Before.Index, c.Progress().Compacted.Index)
+	require.Equal(t, s.Before.Index, c.Progress().Compacted.Of(1))
 	require.Less(t, n.sealedBytes(), s.Bytes+3000)
 	require.NoError(t, n.log.Close())
 }
@@ -219,6 +217,6 @@ func TestUnreadableSegment(t *testing.T) {
 
 	c := New(Options{Log: log, Catalog: n.catalog.Reader(), SegmentBytes: storage.MinSegmentBytes})
 	require.ErrorIs(t, c.Run(), storage.ErrCorrupt)
-	require.Equal(t, s.Before.Index, c.Progress().Compacted.Index)
+	require.Equal(t, s.Before.Index, c.Progress().Compacted.Of(1))
 	require.NoError(t, log.Close())
 }

@@ -2,69 +2,134 @@ package cleaner
 
 import (
 	"cmp"
+	"maps"
 	"slices"
-	"time"
 
-	"github.com/zue-log/zue/replication/catalog"
-	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/replication/watermark"
 )
 
-// compactor decides when to compact the log, and runs the rounds of each compaction.
+// compactor decides when to compact the log, runs the rounds of each compaction, and enters the results into the ledger.
 type compactor struct {
 	*workspace
 	deadlines *deadlines
 	inventory *inventory
 	rewriter  *rewriter
-	otherWork func(limit uint64) error // is done in the pauses of a long compaction
+	// freeSpace is called in the pauses of an ordinary compaction, and runAgain in those of a compaction of expensive topics.
+	freeSpace, runAgain func() error
 
-	last    compaction  // the last finished one
-	current *compaction // the unfinished one, or nil
-	// unknownTombstones says that last.tombstones is incomplete, after a restart or a repair.
-	unknownTombstones bool
-	runs              int // calls of Run since the last compaction began
-	// work is the number of bytes that compaction has read in this run, after decompression. workAtPause and workAtQuickRound
-	// are its values after the last pause and the last quick round.
-	work, workAtPause, workAtQuickRound int64
-	// waitingTombstone is the index of a tombstone that has been above the cluster's limit since the time waitingSince, or 0.
-	waitingTombstone uint64
-	waitingSince     int64
+	ledgerIsValid bool
+	attempted     uint64 // the limit of the last compaction; it is above ledger.shared after a failure
+	runs          int    // calls of Run since the last compaction began
+	tombstones    tombstoneSummary
+
+	expensive  map[uint32]Reason // by topic
+	background *compaction       // the unfinished compaction of expensive topics, or nil
 }
 
-// compact compacts the log up to index limit if it is time to, or continues an unfinished compaction.
-func (c *compactor) compact(limit uint64) error {
-	if c.current == nil {
-		c.noteReplaced()
+// updateLedger allows for repairs, and for topics that have become compacted. The limit of the next compaction must be read before
+// the call, so that the compaction cannot pass an entry that the ledger does not know.
+func (c *compactor) updateLedger() error {
+	if c.progress.beginCompaction() {
+		c.ledgerIsValid = false
+		clear(c.inventory.stripped)
+		if c.background != nil {
+			c.background.overtaken = true
+		}
 	}
+	newestSince, err := c.catalog.Compaction().NewestSince()
+	if err != nil {
+		return err
+	}
+	if !c.ledgerIsValid || newestSince > c.ledger.newestSince {
+		topics, err := c.catalog.Compaction().Topics()
+		if err != nil {
+			return err
+		}
+		c.resumeTopics(topics)
+	}
+	c.ledger.newestSince = newestSince
+	return nil
+}
+
+// resumeTopics enters the topics into the ledger that it does not describe correctly.
+func (c *compactor) resumeTopics(topics []watermark.Topic) {
+	progressOf := c.ledger.compacted
+	if c.ledgerIsValid {
+		topics = slices.DeleteFunc(topics, func(t watermark.Topic) bool { return t.Since <= c.ledger.newestSince })
+	} else {
+		reported := c.progress.compacted()
+		progressOf = reported.Of
+		c.ledger, c.ledgerIsValid = newLedger(reported.Highest()), true
+		c.attempted = c.ledger.shared
+		c.deadlines.failedSince = 0
+	}
+	for _, t := range topics {
+		c.ledger.resume(t, progressOf(t.ID))
+	}
+	c.deadlines.covered = [allClasses + 1]coverage{}
+	clear(c.inventory.known) // other segments may have records of compacted topics now
+}
+
+// compact compacts the log up to index limit if it is time to.
+func (c *compactor) compact(limit uint64) error {
 	segments, err := c.inventory.segments(limit)
 	if err != nil || len(segments) == 0 {
 		return err
 	}
-	if c.current == nil {
-		if c.current = c.due(segments); c.current == nil {
-			return nil
-		}
-		c.current.now, c.current.settings = c.now, c.deadlines.settings
+	ready, err := c.readyHolds()
+	if err != nil {
+		return err
 	}
-	segments = slices.DeleteFunc(segments, func(s segment) bool { return s.Last.Index > c.current.limit })
-	var old []tombstone
-	if c.current.class == allClasses {
-		old = c.last.tombstones
-	}
-	for more := true; more; {
-		r := round{compaction: c.current, compactor: c, table: newKeyTable(c.o.CompactionMemory), old: old}
-		if err := r.run(segments); err != nil {
+	if next := c.due(segments, ready); next != nil {
+		c.runs = 0
+		// Topics that have lost all their records appear in no segment, but must leave the ledger.
+		known := slices.AppendSeq(slices.Collect(maps.Keys(c.ledger.holds)), maps.Keys(c.ledger.tombstones))
+		if err := next.run(segments, known); err != nil {
 			return err
 		}
-		c.current.added, more = r.then, r.full
+		c.finish(next, segments)
 	}
-	c.deadlines.noteFinished(c.current, segments)
-	if c.current.class == allClasses {
-		c.last = *c.current
-		c.finish()
+	if err := c.publish(); err != nil {
+		return err
 	}
-	c.current = nil
-	return nil
+	return c.compactExpensive(segments)
+}
+
+// readiness describes the holds whose obstacles are gone.
+type readiness struct {
+	topics   []uint32
+	dueClass int // the highest class of a topic whose hold has a timer that is due, or 0
+}
+
+// readyHolds finds the holds that another compaction could release. It releases those of topics that are no longer compacted.
+func (c *compactor) readyHolds() (r readiness, err error) {
+	for id, h := range c.ledger.holds {
+		t, err := c.catalog.Compaction().Partition(cmp.Or(h.partition, id))
+		if err != nil {
+			return r, err
+		}
+		if t.Horizon() <= h.compacted {
+			delete(c.ledger.holds, id)
+			continue
+		}
+		if c.deadlines.failedSince != 0 { // the next attempt has its own timer
+			continue
+		}
+		ready := h.reason == notDue
+		switch h.reason {
+		case openTransaction:
+			ready = t.FirstOpen > h.index
+		case minLag:
+			ready = c.oldEnough(&t) >= h.attempted || t.Required(c.watermarks.Limits) > h.compacted
+		}
+		if ready {
+			r.topics = append(r.topics, id)
+		}
+		if (ready || h.reason.retried()) && h.timer.isDue(c.deadlines.clock) {
+			r.dueClass = max(r.dueClass, classOf(c.compactionBound(&t.Policy)))
+		}
+	}
+	return r, nil
 }
 
 // retryRuns is the number of calls of Run after which a compaction that could not clean all segments is repeated, if the
@@ -76,157 +141,102 @@ const retryRuns = 30
 // Like Kafka (min.cleanable.dirty.ratio), it waits until the segments that were not compacted yet are at least half as
 // large as the others. So at most two bytes are rewritten for each new one. It does not wait if disk space is short, or if
 // this node has not compacted up to the cluster's limit for tombstones, because it is new or was away: until it has done
-// so, no other node can copy from it. A compaction that removes only tombstones leaves the new segments alone.
-// It waits until it can go through half of the segments with tombstones. No compaction waits if its timer is due.
-func (c *compactor) due(segments []segment) *compaction {
-	if c.unknownTombstones {
-		c.unknownTombstones = false
-		c.assumeTombstones(segments)
+// so, that limit cannot rise. A compaction that removes only tombstones leaves the new records alone. It waits until half of the
+// topics with tombstones can lose most of them. No compaction waits if its timer is due.
+func (c *compactor) due(segments []segment, ready readiness) *compaction {
+	from, newest := c.attempted, segments[len(segments)-1].Last.Index
+	for _, id := range ready.topics {
+		from = min(from, c.ledger.compacted(id))
 	}
-	from := c.last.limit
-	if c.last.excluded != none && c.olderThan(c.last.excludedAge) >= from {
-		from = min(from, c.last.excluded-1) // Replaced can exclude entries after the limit
-	}
-	var compacted, fresh int64
-	for i := range segments {
-		switch s := &segments[i]; {
-		case !s.compact:
-		case s.Last.Index > from:
-			fresh += s.Bytes
-		default:
-			compacted += s.Bytes
+	compacted, fresh := compactableBytes(segments, from)
+	if fresh == 0 && c.attempted == c.ledger.shared { // there are no records in compacted topics after index from
+		c.attempted = max(c.attempted, newest)
+		c.ledger.shared = c.attempted
+		for _, id := range ready.topics {
+			c.ledger.advance(id, newest)
 		}
 	}
-	newest := segments[len(segments)-1].Last.Index
-	if fresh == 0 && newest > from { // there are no records in compacted topics after index from
-		if from < c.last.limit {
-			c.last.excluded, c.last.excludedAge = none, 0
-			c.last.unique = min(c.last.unique, newest)
-		}
-		c.last.limit = newest // also if that is lower, because the excluded entries after it are still unknown
-		c.finish()
-	}
-	done := c.progress.compacted()
-	unique := done.Index
-	limits := c.catalog.Watermarks()
-	behind := unique < limits.Tombstones
-	// After a topic has become compacted, Tombstones stays 0 until all nodes have compacted up to the last raise.
-	holdsUpLimit := limits.RequiredCompaction(done) > 0 && c.last.excludedAge == never
-	retry := behind || holdsUpLimit
+	behind := c.watermarks.RequiredCompaction(c.progress.compacted()) > 0
 	c.runs++
-	if fresh > 0 && (fresh >= compacted/2 || c.urgent || behind) || retry && c.runs >= retryRuns {
-		c.runs = 0
-		return newCompaction(newest, unique)
+	if fresh > 0 && (fresh >= compacted/2 || c.urgent || behind) || behind && c.runs >= retryRuns {
+		return c.newCompaction(newest, allClasses)
 	}
-	if class := c.deadlines.dueClass(segments, &c.last); class > 0 {
-		next := newCompaction(newest, unique)
-		if class < allClasses {
-			next.class, next.unique = class, max(unique, c.deadlines.covered[class].unique)
-		}
-		return next
+	if class := c.deadlines.dueClass(segments, ready.dueClass); class > 0 {
+		return c.newCompaction(newest, class)
 	}
-	if n := c.removable(c.last.tombstones); n > 0 && (n >= len(c.last.tombstones)/2 || c.deadlines.tombstones.isDue(c.deadlines.clock)) {
-		limit := uint64(0)
-		for i := range segments { // the last segment may have been merged with newer ones
-			if last := segments[i].Last.Index; last <= c.last.limit {
-				limit = last
-			}
-		}
-		next := newCompaction(limit, unique)
+	worthwhile := 2*c.tombstones.mostlyRemovable >= len(c.ledger.tombstones)
+	if c.tombstones.removable > 0 && (worthwhile || c.deadlines.tombstones.isDue(c.deadlines.clock)) {
+		next := c.newCompaction(newest, allClasses)
 		next.onlyTombstones = true
 		return next
 	}
 	return nil
 }
 
-// assumeTombstones makes the next compaction read each segment that was compacted before, because it may have tombstones that can go.
-func (c *compactor) assumeTombstones(segments []segment) {
-	bound, all := c.shortest(c.compactionBound), c.last.tombstones
+// compactableBytes returns the size of the segments with compacted topics that end up to an index, and after it.
+func compactableBytes(segments []segment, index uint64) (upTo, after int64) {
 	for i := range segments {
-		if s := &segments[i]; s.compact && s.Last.Index <= c.last.limit {
-			all = append(all, tombstone{index: s.Before.Index + 1, bound: bound})
+		switch s := &segments[i]; {
+		case !s.compact:
+		case s.Last.Index > index:
+			after += s.Bytes
+		default:
+			upTo += s.Bytes
 		}
 	}
-	slices.SortStableFunc(all, func(a, b tombstone) int { return cmp.Compare(a.index, b.index) })
-	c.last.tombstones = slices.Compact(all)
+	return upTo, after
 }
 
-// removable returns the number of tombstones that can go.
-func (c *compactor) removable(tombstones []tombstone) (n int) {
-	compacted := c.progress.compacted()
-	for _, t := range tombstones {
-		if t.index <= compacted.Removable(c.deletable(t.age)) {
-			n++
+// finish enters the result of an ordinary compaction into the ledger.
+func (c *compactor) finish(done *compaction, segments []segment) {
+	stopped := c.deadlines.noteFinished(done, segments)
+	if !done.onlyTombstones {
+		c.attempted = max(c.attempted, done.limit)
+		c.ledger.shared = max(c.ledger.shared, done.reached())
+	}
+	for id, t := range done.topics {
+		c.finishTopic(done, id, segments, stopped[classOf(t.bound)])
+	}
+}
+
+// finishTopic enters what a compaction has done for one topic into the ledger. stopped is the earliest timer that has waited for that.
+func (c *compactor) finishTopic(done *compaction, id uint32, segments []segment, stopped timer) {
+	t := done.topics[id]
+	c.ledger.noteTombstones(id, t.left, done.searched(t, segments))
+	if t.obstacle.reason == 0 {
+		if !done.onlyTombstones {
+			c.ledger.advance(id, done.reached())
+		}
+		return
+	}
+	h := cmp.Or(c.ledger.holds[id], &hold{})
+	c.ledger.holds[id] = h
+	h.obstacle, h.attempted = t.obstacle, done.limit
+	h.compacted = max(t.compacted, min(t.obstacle.index-1, done.reached(), c.ledger.shared))
+	if h.compacted >= h.timedUpTo || h.reason == minLag {
+		h.timer = timer{}
+	}
+	segmentsHaveTimers := h.reason == notDue || h.reason == minLag
+	if !h.timer.running && !segmentsHaveTimers {
+		h.timer, h.timedUpTo = c.deadlines.keepRunning(stopped, c.deadlines.clock, t.bound), done.limit
+	}
+	if h.reason.retried() { // the deadline stays
+		h.timer.due = c.deadlines.clock + t.bound/2
+	}
+}
+
+// publish makes the ledger the cleaner's progress.
+func (c *compactor) publish() error {
+	compacted, err := c.ledger.progress(c.catalog.Compaction())
+	if err != nil || c.progress.compacted().Covers(compacted) {
+		return err
+	}
+	// The progress is false if a single server loses the entry because of which compaction has skipped a topic.
+	if c.catalog.AppliedSettings() > c.log.DurableIndex() {
+		if err := c.log.Sync(); err != nil {
+			return err
 		}
 	}
-	return n
-}
-
-// finish records the progress after the compaction c.last.
-func (c *compactor) finish() {
-	index := min(max(c.last.limit, c.last.unique), c.last.excluded-1)
-	c.progress.finishCompaction(watermark.Compacted{Index: index, Epoch: c.epoch})
-}
-
-// noteReplaced excludes the entries from c.last that were replaced since then. Their segments may have compacted topics
-// again, so it must be called before inventory.segments.
-func (c *compactor) noteReplaced() {
-	if from := c.progress.beginCompaction(); from > 0 {
-		c.last.exclude(from, 0)
-		c.unknownTombstones = true
-		c.deadlines.covered = [allClasses + 1]coverage{}
-		clear(c.inventory.stripped)
-		clear(c.inventory.known)
-	}
-}
-
-// restart forgets all compactions, because they may not cover all topics that are compacted now.
-func (c *compactor) restart() {
-	c.last, c.current, c.unknownTombstones = *newCompaction(0, 0), nil, false
-	c.deadlines.covered = [allClasses + 1]coverage{}
-	clear(c.inventory.known)
-	c.finish()
-}
-
-// compactionLimit returns the index up to which the log may be compacted, if it may be cleaned up to index limit.
-func (c *compactor) compactionLimit(limit uint64) uint64 {
-	if planted.Bug("open record kills") {
-		return limit
-	}
-	if c.current != nil { // it needs all its segments
-		return limit
-	}
-	return min(limit, c.catalog.Transactions().CompactionLimit())
-}
-
-// watchTombstones runs the timer for tombstones that can go, and asks for a clock entry when others can.
-func (c *compactor) watchTombstones() {
-	var bound int64
-	for i := range c.last.tombstones {
-		t := &c.last.tombstones[i]
-		if c.removable(c.last.tombstones[i:i+1]) > 0 {
-			bound = shorter(bound, t.bound)
-		} else {
-			c.deadlines.wakeAt(c.catalog.Clock().TombstonesAt(t.index, t.age))
-		}
-	}
-	c.deadlines.tombstones = c.deadlines.keepRunning(c.deadlines.tombstones, c.deadlines.clock, bound)
-}
-
-// watchLimit returns [Delay.Tombstones].
-func (c *compactor) watchLimit() time.Duration {
-	limit := c.catalog.Watermarks().Tombstones
-	i := slices.IndexFunc(c.last.tombstones, func(t tombstone) bool { return t.index > limit })
-	if i < 0 || !c.catalog.AnyPolicy(func(p catalog.Policy) bool { return p.Compact }) {
-		c.waitingTombstone = 0
-		return 0
-	}
-	if c.waitingTombstone <= limit {
-		c.waitingTombstone, c.waitingSince = c.last.tombstones[i].index, c.deadlines.clock
-	}
-	defaults := c.catalog.Defaults()
-	if c.deadlines.clock-c.waitingSince <= c.compactionBound(&defaults) {
-		return 0
-	}
-	return time.Duration(c.deadlines.clock-c.waitingSince) * time.Millisecond
+	c.progress.finishCompaction(compacted)
+	return nil
 }

@@ -2,7 +2,6 @@ package cleaner
 
 import (
 	"cmp"
-	"maps"
 	"math"
 	"math/bits"
 
@@ -88,9 +87,8 @@ type deadlines struct {
 
 // coverage describes a finished compaction.
 type coverage struct {
-	limit  uint64 // as in compaction
-	unique uint64 // up to this index, it has left one record of each key
-	now    int64  // view.now when it began
+	limit uint64 // as in compaction
+	now   int64  // view.now when it began
 }
 
 // tick reads the clock.
@@ -104,8 +102,8 @@ func (d *deadlines) tick() {
 // starting reports whether the cleaner looks at the log for the first time.
 func (d *deadlines) starting() bool { return d.previous == math.MinInt64 }
 
-// noteCompacted adds the bounds that follow from a segment's batches of a compacted topic.
-func (d *deadlines) noteCompacted(b *bounds, s *storage.Segment, p *catalog.Policy) {
+// noteCompacted adds the bounds that follow from a segment's batches of a topic that is compacted up to an index.
+func (d *deadlines) noteCompacted(b *bounds, s *storage.Segment, p *catalog.Policy, compacted uint64) {
 	bound := d.compactionBound(p)
 	class := classOf(bound)
 	seen, last := d.covered[class].limit, s.Last.Index
@@ -113,7 +111,7 @@ func (d *deadlines) noteCompacted(b *bounds, s *storage.Segment, p *catalog.Poli
 	if lag > 0 {
 		seen, last = min(seen, d.catalog.Clock().OlderThan(d.covered[class].now, lag)), min(last, d.olderThan(lag))
 	}
-	seen = max(seen, d.progress.compacted().Index, s.Before.Index)
+	seen = max(seen, compacted, s.Before.Index)
 	if lag > 0 && d.hasRecordsAfter(s, max(seen, last)) {
 		d.wakeAt(d.catalog.Clock().OldAt(max(seen, last)+1, lag))
 	}
@@ -230,12 +228,12 @@ func (d *deadlines) cleaned(old []segment, stuck bool) {
 const selectiveSegments = 16
 
 // dueClass returns the highest class of the topics that must be compacted now, or 0. It returns allClasses unless that would be
-// much more work.
-func (d *deadlines) dueClass(segments []segment, last *compaction) int {
+// much more work. due is the class that the timers of holds ask for.
+func (d *deadlines) dueClass(segments []segment, due int) int {
 	if d.full.isDue(d.clock) {
 		return allClasses
 	}
-	due, highest, size := 0, 0, int64(0)
+	highest, size := due, int64(0)
 	for i := range segments {
 		s := &segments[i]
 		if s.compact {
@@ -250,43 +248,47 @@ func (d *deadlines) dueClass(segments []segment, last *compaction) int {
 			}
 		}
 	}
-	noOthers := due == highest && last.excluded == none
+	noOthers := due == highest && len(d.ledger.holds) == 0 && d.failedSince == 0
 	if due > 0 && (noOthers || size <= selectiveSegments*d.o.SegmentBytes) {
 		return allClasses
 	}
 	return due
 }
 
-// noteFinished stops the timers that a compaction of these segments has satisfied.
-func (d *deadlines) noteFinished(done *compaction, segments []segment) {
-	for class := range done.class + 1 {
-		if done.limit >= d.covered[class].limit && done.settings == d.settings {
-			d.covered[class] = coverage{done.limit, min(done.limit, done.excluded-1), done.now}
-		}
-	}
-	var stopped timer
-	for i := range segments {
-		if t := d.timers[segments[i].Before.Index]; t != nil {
-			maps.DeleteFunc(t.compaction, func(class int, running timer) bool {
-				if class <= done.class {
-					stopped = earliest(stopped, running)
-				}
-				return class <= done.class
-			})
-		}
-	}
-	switch unfinished := earliest(d.full, stopped); {
-	case done.excludedAge == never && unfinished.running:
-		// Try again after as long as the attempts have failed. The deadline stays.
-		d.failedSince = cmp.Or(d.failedSince, d.clock)
-		d.full = timer{true, d.clock + max(d.clock-d.failedSince, d.bound(0)/2), unfinished.deadline}
-	case done.class < allClasses: // only a compaction of all topics lets tombstones go
-		defaults := d.catalog.Defaults()
-		d.full = d.keepRunning(d.full, d.clock, d.compactionBound(&defaults))
-	case !done.onlyTombstones:
-		d.full, d.failedSince = timer{}, 0
-	}
+// noteFinished stops the timers that a compaction of these segments has satisfied, and returns the earliest one of each class.
+func (d *deadlines) noteFinished(done *compaction, segments []segment) (stopped [allClasses + 1]timer) {
 	if done.class == allClasses {
 		d.tombstones = timer{}
 	}
+	if done.onlyTombstones {
+		return stopped
+	}
+	if done.settings == d.settings {
+		for class := range done.class + 1 {
+			d.covered[class] = coverage{done.limit, done.now}
+		}
+	}
+	unfinished := d.keepRunning(d.full, d.clock, d.defaultCompactionBound())
+	first := unfinished
+	for i := range segments {
+		if t := d.timers[segments[i].Before.Index]; t != nil {
+			for class, running := range t.compaction {
+				if class <= done.class {
+					stopped[class], first = earliest(stopped[class], running), earliest(first, running)
+					delete(t.compaction, class)
+				}
+			}
+		}
+	}
+	switch {
+	case done.failedAt != none:
+		// Try again after as long as the attempts have failed. The deadline stays.
+		d.failedSince = cmp.Or(d.failedSince, d.clock)
+		d.full = timer{true, d.clock + max(d.clock-d.failedSince, d.bound(0)/2), first.deadline}
+	case done.class < allClasses: // the skipped topics may be too many for the exceptions of a watermark
+		d.full = unfinished
+	default:
+		d.full, d.failedSince = timer{}, 0
+	}
+	return stopped
 }

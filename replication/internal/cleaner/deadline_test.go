@@ -33,7 +33,7 @@ type timed struct {
 func newTimed(t *testing.T) *timed {
 	n, disk := testNode(t)
 	d := &timed{node: n, disk: disk, ex: n.o.Executor.(*executor.Manual)}
-	d.start(watermark.Compacted{})
+	d.start(watermark.PerTopic{})
 	t.Cleanup(func() { require.NoError(t, d.log.Close()) })
 	return d
 }
@@ -41,7 +41,7 @@ func newTimed(t *testing.T) *timed {
 // restart replaces the cleaner with one that has no timers.
 func (d *timed) restart() { d.start(d.c.Progress().Compacted) }
 
-func (d *timed) start(saved watermark.Compacted) {
+func (d *timed) start(saved watermark.PerTopic) {
 	d.c = New(Options{
 		Log: d.log, Catalog: d.catalog.Reader(), SegmentBytes: storage.MinSegmentBytes, MinBound: time.Minute, Compacted: saved,
 		Now: func() time.Duration { return time.Duration(d.ex.Now().UnixNano()) },
@@ -58,13 +58,15 @@ func (d *timed) pass(duration time.Duration) (err error) {
 	for range 12 {
 		d.advance(duration / 12)
 		err = d.c.Run()
-		needs, limits, compacted := d.c.Needs(), d.catalog.Reader().Watermarks(), d.c.Progress().Compacted.Index
+		needs, limits, compacted := d.c.Needs(), d.catalog.Reader().Watermarks(), d.c.Progress().Compacted
 		switch {
 		case d.blocked:
 		case needs.Wanted > 0:
-			d.allow(compacted)
-		case compacted > limits.Tombstones || needs.Wake > 0 && needs.Wake <= d.now:
-			d.mark(0, compacted)
+			d.checkpoint()
+			d.settle()
+			d.grant(d.catalog.Keep()-1, compacted)
+		case !limits.Tombstones.Covers(compacted) || needs.Wake > 0 && needs.Wake <= d.now:
+			d.grant(0, compacted)
 		}
 	}
 	return err
@@ -179,6 +181,7 @@ func TestTrimInCompressedBatch(t *testing.T) {
 // large adds a compacted topic that lies in so many segments that the usual rule starts no compaction for a few records.
 func (d *timed) large() uint32 {
 	p := d.change(catalog.Create, "large", 1, compact)[0]
+	d.put(p, "first", "INTACT")
 	d.fill(p, 400, 4000)
 	d.rests()
 	return p
@@ -191,18 +194,17 @@ func TestDeadlineSparesOtherTopics(t *testing.T) {
 	p := d.change(catalog.Create, "t", 1, compact, setting(catalog.MaxCompactionLagMillis, time.Minute))[0]
 	d.put(large, "0", "OTHER")
 	d.put(large, "0", "newer")
+	d.overwrite("INTACT", "BROKEN") // reading this segment would fail
 	for range 3 {
 		d.put(p, "alice", secret)
 		d.put(p, "alice", "")
-		read := int64(0)
 		for range 12 {
 			require.NoError(t, d.pass(5*time.Second))
-			read += d.c.compactor.work
 		}
 		require.False(t, d.has(secret))
-		require.Less(t, read, int64(storage.MinSegmentBytes))
 	}
 	require.True(t, d.has("OTHER"))
+	d.overwrite("BROKEN", "INTACT")
 	require.NoError(t, d.pass(day))
 	require.False(t, d.has("OTHER"))
 	d.rests()

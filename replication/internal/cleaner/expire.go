@@ -84,9 +84,13 @@ func (c *Cleaner) Leaving(now int64) ([]catalog.Start, error) {
 	if err := c.leaving.expire(now); err != nil {
 		return nil, err
 	}
-	return c.leaving.after(func(partition uint32) (uint64, bool) {
+	starts := c.leaving.after(func(partition uint32) (uint64, bool) {
 		_, first, exists := c.catalog.Stored(partition)
 		return first, exists
+	})
+	return slices.DeleteFunc(starts, func(s catalog.Start) bool {
+		topic, err := c.catalog.Compaction().Partition(s.Partition)
+		return err != nil || !topic.MayTier(c.progress.compacted())
 	}), nil
 }
 

@@ -65,8 +65,8 @@ func (c *Cleaner) runUnlessIdle() error {
 
 // hasWork reports whether the last run has left something that the next one must try again, or watch.
 func (c *Cleaner) hasWork() bool {
-	behind := c.catalog.Watermarks().RequiredCompaction(c.progress.compacted()) > 0
-	return c.problem != nil || c.compactor.current != nil || c.rewriter.forced > 0 || c.compactor.waitingTombstone != 0 || behind || c.Needs().Wanted > 0
+	behind := c.watermarks.RequiredCompaction(c.progress.compacted()) > 0
+	return c.problem != nil || len(c.ledger.holds) > 0 || c.rewriter.forced > 0 || c.compactor.tombstones.waiting || behind || c.Needs().Wanted > 0
 }
 
 // nextWork returns the earliest time at which a timer is due, or a segment is stale.

@@ -95,7 +95,7 @@ func TestTombstonesWaitForTheImport(t *testing.T) {
 	keptAfter := func(millis int64) bool {
 		for range 3 { // compact, raise the limit for tombstones, and remove them
 			n.fill(0, 20, 1)
-			n.allow(c.Progress().Compacted.Index)
+			n.allow(c.Progress().Compacted.Of(1))
 			require.NoError(t, c.Run())
 			n.now += millis / 3
 		}

@@ -149,7 +149,7 @@ type tally struct {
 	inventory  *inventory
 	segment    *storage.Segment
 	counts     map[uint32]*partitionCount // may be nil
-	noted      catalog.Policy             // the last one that needs reflects
+	noted      notedTopic                 // the last one that needs reflects
 	needs      bounds
 	live, dead int64 // bytes of batches
 	batches    int
@@ -213,11 +213,21 @@ func (t *tally) begin(partition uint32) {
 		t.end = u.End
 	}
 	t.shortest = shorter(t.shortest, t.bound)
-	t.compact = t.compact || p.Compact || !exists && start == 0 // an incomplete catalog cannot tell
-	if p.Compact && p != t.noted && t.segment.Last.Index > t.inventory.progress.compacted().Index {
-		t.noted = p
-		t.inventory.deadlines.noteCompacted(&t.needs, t.segment, &p)
+	topic, err := t.inventory.catalog.Compaction().Partition(partition)
+	t.compact = t.compact || topic.Horizon() > t.segment.Before.Index || err != nil // an incomplete catalog cannot tell
+	if !p.Compact {
+		return
 	}
+	if now := (notedTopic{p, t.inventory.ledger.compacted(topic.ID)}); now != t.noted && t.segment.Last.Index > now.compacted {
+		t.noted = now
+		t.inventory.deadlines.noteCompacted(&t.needs, t.segment, &p, now.compacted)
+	}
+}
+
+// notedTopic has all that decides which timers the records of a compacted topic need.
+type notedTopic struct {
+	policy    catalog.Policy
+	compacted uint64
 }
 
 // finish counts the last batch of the partition.

@@ -78,7 +78,7 @@ func TestHugeEntry(t *testing.T) {
 	n.allow(0)
 	c := n.smallCleaner(nil)
 	require.NoError(t, c.Run())
-	require.Greater(t, c.Progress().Compacted.Index, huge)
+	require.Greater(t, c.Progress().Compacted.Of(1), huge)
 	for _, partition := range partitions {
 		found := n.keys(partition)
 		require.Len(t, found, keys)
@@ -101,7 +101,7 @@ func TestLongKeys(t *testing.T) {
 	n.allow(0)
 	c := n.smallCleaner(nil)
 	require.NoError(t, c.Run())
-	require.GreaterOrEqual(t, c.Progress().Compacted.Index, last)
+	require.GreaterOrEqual(t, c.Progress().Compacted.Of(1), last)
 	found := n.keys(partition)
 	require.Equal(t, []int{3, 1, 1, 1}, []int{len(found), found[long+"0"], found[long+"1"], found[long+"2"]})
 	require.NoError(t, n.log.Close())
@@ -149,7 +149,7 @@ func TestLongCompactionPauses(t *testing.T) {
 				return nil
 			}, test.reserved...)
 			require.ErrorIs(t, c.Run(), errPaced)
-			require.Zero(t, c.Progress().Compacted.Index, "the compaction has not ended")
+			require.Zero(t, c.Progress().Compacted.Of(hostile[len(hostile)-1]), "the compaction has not ended")
 			require.NoError(t, n.log.Close())
 		})
 	}
@@ -203,13 +203,13 @@ func TestEntryCannotGrow(t *testing.T) {
 		for range 3 {
 			n.now++
 			n.fill(0, 50, 1)
-			n.allow(c.Progress().Compacted.Index)
+			n.allow(c.Progress().Compacted.Of(1))
 			c.o.Free = func() (int64, bool) { return 1 << 30, true } // so that little is worth a compaction
 			require.NoError(t, c.Run())
 		}
 	}
 	settle()
-	require.Greater(t, n.catalog.Reader().Watermarks().Tombstones, large)
+	require.Greater(t, n.catalog.Reader().Watermarks().Tombstones.Of(1), large)
 
 	n.put(grows, "a 3", []byte("new"))
 	deleted := n.put(stays, "b 3", nil)
@@ -218,7 +218,7 @@ func TestEntryCannotGrow(t *testing.T) {
 		require.Equal(t, 1, n.keys(grows)["a 3"])
 		require.Equal(t, 2, n.keys(stays)["b 3"], "the record and its tombstone")
 		require.Len(t, n.keys(stays), 7)
-		require.Equal(t, deleted-1, c.Progress().Compacted.Index, "below the cluster's limit, a node refuses requests to copy its log")
+		require.Equal(t, deleted-1, c.Progress().Compacted.Of(1), "below the cluster's limit, a node refuses requests to copy its log")
 		c = n.smallCleaner(nil) // as on a node that has copied the log
 	}
 

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/executor"
@@ -27,7 +28,7 @@ type model struct {
 	o       Options
 	records map[uint32][]appended // by partition and offset
 	// allowed is the highest limit for tombstones that a mark had.
-	allowed uint64
+	allowed watermark.PerTopic
 	// thinned says which partitions were compacted once, so that they may lack records for ever.
 	thinned map[uint32]bool
 }
@@ -170,16 +171,18 @@ func (m *model) checkCompacted(partition uint32, all, got []appended) {
 			last[string(r.Key)] = r
 		}
 	}
-	compacted := m.cleaner.Progress().Compacted
+	topic, err := m.catalog.Reader().Compaction().Partition(partition)
+	require.NoError(m.t, err)
+	compacted := topic.Resume(m.cleaner.Progress().Compacted.Of(topic.ID))
 	for _, r := range got {
 		if r.Key == nil {
 			without--
 			continue
 		}
 		seen[string(r.Key)] = r
-		if r.index <= compacted.Index && compacted.Epoch == m.catalog.Reader().Watermarks().Epoch {
+		if r.index <= compacted {
 			if once[string(r.Key)] {
-				m.t.Fatalf("partition %d has several records of %s up to %d", partition, r.Key, compacted.Index)
+				m.t.Fatalf("partition %d has several records of %s up to %d", partition, r.Key, compacted)
 			}
 			once[string(r.Key)] = true
 		}
@@ -190,7 +193,7 @@ func (m *model) checkCompacted(partition uint32, all, got []appended) {
 		if ok || want.Value != nil {
 			require.Equal(m.t, want, r, "partition %d, %s", partition, key)
 		} else {
-			require.LessOrEqual(m.t, want.index, m.allowed, "tombstone of %s", key)
+			require.LessOrEqual(m.t, want.index, m.allowed.Of(topic.ID), "tombstone of %s", key)
 		}
 	}
 }
@@ -252,9 +255,11 @@ func (m *model) uncommitted(partitions []uint32) {
 // TestCompactRounds compacts a topic with more keys than fit into memory, with interruptions.
 func TestCompactRounds(t *testing.T) {
 	m := newModel(t, 1)
-	m.o.CompactionMemory = 1     // the minimum
+	m.o.CompactionMemory = 1 // the minimum
+	interruptions := 5
 	m.o.Pace = func(int) error { // about once per MiB
-		if m.rng.IntN(10) == 0 {
+		if m.rng.IntN(10) == 0 && interruptions > 0 {
+			interruptions--
 			return errPaced
 		}
 		return nil
@@ -275,7 +280,7 @@ func TestCompactRounds(t *testing.T) {
 		m.settle()
 		m.mark(m.catalog.Keep()-1, 0)
 		sealed := m.log.Sealed()
-		for m.cleaner.Progress().Compacted.Index < sealed[len(sealed)-1].Last.Index-50 {
+		for m.cleaner.Progress().Compacted.Of(1) < sealed[len(sealed)-1].Last.Index-50 {
 			if err := m.cleaner.Run(); err != nil {
 				require.ErrorIs(t, err, errPaced)
 			}
@@ -308,12 +313,9 @@ func TestModel(t *testing.T) {
 					m.note(m.append(storage.KindBatches, m.body(parts...)), parts...)
 				case n < 70:
 					m.now += m.rng.Int64N(40)
-					tombstones := uint64(0)
-					if c := m.cleaner.Progress().Compacted; c.Epoch == m.catalog.Reader().Watermarks().Epoch {
-						tombstones = c.Index
-						m.allowed = max(m.allowed, tombstones)
-					}
-					m.mark(min(m.catalog.Keep()-1, m.log.LastPlace().Index), tombstones)
+					tombstones := m.cleaner.Progress().Compacted
+					m.allowed = m.allowed.Max(tombstones)
+					m.grant(min(m.catalog.Keep()-1, m.log.LastPlace().Index), tombstones)
 				case n < 75:
 					m.checkpoint()
 				case n < 80:

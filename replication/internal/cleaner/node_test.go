@@ -94,19 +94,27 @@ func (n *node) checkpoint() {
 	require.NoError(n.t, n.log.SetState(storage.State{Shared: true, Topics: true, Keep: n.catalog.Keep()}))
 }
 
-// mark appends a mark. The log may be cleaned up to index clean, and tombstones up to index tombstones may go.
-func (n *node) mark(clean, tombstones uint64) {
+// mark appends a clock entry. The log may be cleaned up to index clean, and tombstones up to index tombstones may go.
+func (n *node) mark(clean, tombstones uint64) { n.grant(clean, watermark.NewPerTopic(tombstones)) }
+
+// grant is like mark with a limit for each topic.
+func (n *node) grant(clean uint64, tombstones watermark.PerTopic) {
 	n.t.Helper()
-	grant := watermark.Grant{Clean: clean, Tombstones: tombstones, Epoch: n.catalog.Reader().Watermarks().Epoch}
+	grant := watermark.Grant{Clean: clean, Tombstones: tombstones}
 	n.append(storage.KindControl, catalog.ClockEntry{Earliest: n.now, Latest: n.now, Grant: grant}.Encode())
 	n.saveAll()
+}
+
+// compactedTo returns the ceiling of entries that are compacted up to an index.
+func compactedTo(index uint64) watermark.Ceiling {
+	return watermark.NewCeiling(watermark.NewPerTopic(index))
 }
 
 // saveAll pretends that the node has saved every raise and every compaction, so that only the cleaner's own progress keeps tombstones.
 func (n *node) saveAll() {
 	s := n.catalog.Reader().Durable()
 	s.UsedRaise = math.MaxUint64
-	s.Compacted = watermark.Compacted{Index: math.MaxUint64, Epoch: n.catalog.Reader().Watermarks().Epoch}
+	s.Compacted = watermark.NewPerTopic(math.MaxUint64)
 	n.catalog.SetDurable(s)
 }
 

@@ -31,6 +31,7 @@ type examined struct {
 	partition uint32
 	checksum  uint32
 	first     uint32 // number of its first record in the segment
+	rewritten bool   // an earlier rewrite of the segment has dealt with it
 }
 
 // entryRoom says by how many bytes an entry may grow.
@@ -70,7 +71,7 @@ func (o *obsolete) grow(index uint64, n int) bool {
 // add adds a batch with this number of records, and returns the number of the first one.
 func (o *obsolete) add(index uint64, row batch.Row, records int32) (first uint32) {
 	first = o.records
-	o.batches = append(o.batches, examined{index, row.Offset, row.Partition, row.Checksum, first})
+	o.batches = append(o.batches, examined{index: index, offset: row.Offset, partition: row.Partition, checksum: row.Checksum, first: first})
 	o.records += uint32(records)
 	for len(o.bits)*64 < int(o.records) {
 		o.bits = append(o.bits, 0)
@@ -88,32 +89,32 @@ func (o *obsolete) mark(record uint32) {
 
 func (o *obsolete) has(record uint32) bool { return o.bits[record/64]>>(record%64)&1 != 0 }
 
-// choose sets o.keep: for each record of a batch, whether it stays. o.keep is empty if compaction has not examined the batch.
-// choose returns the number of the first record in the segment. It must be called for each batch of the segment in order.
-func (o *obsolete) choose(index uint64, row batch.Row) (first uint32, err error) {
+// choose finds a batch, and sets o.keep: for each of its records, whether it stays. o.keep is empty if compaction has not examined the
+// batch, or has rewritten it. choose must be called in the order of the segment, which may have lost batches since it was read.
+func (o *obsolete) choose(index uint64, row batch.Row) (*examined, error) {
 	o.keep = o.keep[:0]
 	for o.next < len(o.batches) && o.batches[o.next].index < index {
 		o.next++
 	}
-	if o.next == len(o.batches) {
-		return 0, nil
+	for i := o.next; i < len(o.batches) && o.batches[i].index == index; i++ {
+		e := &o.batches[i]
+		if e.partition != row.Partition || e.offset != row.Offset || e.rewritten {
+			continue
+		}
+		if e.checksum != row.Checksum {
+			return nil, errChanged
+		}
+		o.next = i + 1
+		end := o.records
+		if o.next < len(o.batches) {
+			end = o.batches[o.next].first
+		}
+		for record := e.first; record < end; record++ {
+			o.keep = append(o.keep, !o.has(record))
+		}
+		return e, nil
 	}
-	e := o.batches[o.next]
-	if e.index != index || e.partition != row.Partition || e.offset != row.Offset {
-		return 0, nil
-	}
-	if e.checksum != row.Checksum {
-		return 0, errChanged
-	}
-	o.next++
-	end := o.records
-	if o.next < len(o.batches) {
-		end = o.batches[o.next].first
-	}
-	for i := e.first; i < end; i++ {
-		o.keep = append(o.keep, !o.has(i))
-	}
-	return e.first, nil
+	return nil, nil
 }
 
 // open returns a reader of a batch, and the batch's length without compression. The reader is valid until the next call of

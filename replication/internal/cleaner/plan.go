@@ -13,6 +13,7 @@ type segment struct {
 	content
 	failed bool // cleaning it has failed in this call of Run
 	due    bool // its removed records must go now
+	pinned bool // it must not be merged, like all segments before it
 }
 
 // content is what the cleaner knows about a segment.
@@ -74,7 +75,7 @@ func extend(segments []segment, from int, size int64, wanted func(*segment) bool
 		if s.failed || !wanted(s) || max(s.Last.Offset-first.Offset, s.Last.Index-first.Index) > math.MaxUint32 {
 			break
 		}
-		if to > from && (live > size || all > maxRun*size) {
+		if to > from && (segments[from].pinned || live > size || all > maxRun*size) {
 			break
 		}
 	}

@@ -19,19 +19,19 @@ func (p *progress) snapshot() *watermark.Tracker {
 	return new(p.tracker)
 }
 
-func (p *progress) compacted() watermark.Compacted {
+func (p *progress) compacted() watermark.PerTopic {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.tracker.Progress().Compacted
 }
 
-func (p *progress) beginCompaction() (replacedFrom uint64) {
+func (p *progress) beginCompaction() (replaced bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.tracker.BeginCompaction()
 }
 
-func (p *progress) finishCompaction(done watermark.Compacted) {
+func (p *progress) finishCompaction(done watermark.PerTopic) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.tracker.FinishCompaction(done)
@@ -47,10 +47,10 @@ func (p *progress) advancePurge(purge watermark.Purge) bool {
 // after a start and after [Cleaner.Replaced], and rises only while the catalog has aborted ranges.
 func (c *Cleaner) Progress() watermark.Progress { return c.progress.snapshot().Progress() }
 
-// Replaced says that entries from index on were replaced by a copy from another node, which may be compacted less.
-// Compacted falls below index.
-func (c *Cleaner) Replaced(index uint64) {
+// Replaced says that entries were replaced by a copy from another node, which may be compacted less. Compacted falls to the ceiling.
+// The zero ceiling has no effect.
+func (c *Cleaner) Replaced(ceiling watermark.Ceiling) {
 	c.progress.mu.Lock()
 	defer c.progress.mu.Unlock()
-	c.progress.tracker.Replaced(index)
+	c.progress.tracker.Replaced(ceiling)
 }

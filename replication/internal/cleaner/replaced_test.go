@@ -9,7 +9,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/replication/catalog"
-	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -40,9 +39,11 @@ func TestReplacedAfterLook(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, w.Add(&stored))
 	require.NoError(t, w.Finish(s.Last))
-	c.Replaced(s.Last.Index + 1)
+	c.Replaced(compactedTo(s.Last.Index))
 	require.NoError(t, c.compactor.compact(c.limit())) // as in a call of Run that has begun before
-	require.Greater(t, c.Progress().Compacted.Index, tombstone)
+	require.Less(t, c.Progress().Compacted.Of(1), tombstone)
+	require.NoError(t, c.Run())
+	require.Greater(t, c.Progress().Compacted.Of(1), tombstone)
 	require.Equal(t, 1, n.keys(partition)["k"])
 }
 
@@ -65,7 +66,7 @@ func TestCatalogResetInRun(t *testing.T) {
 			c := New(o)
 			require.NoError(t, c.Run())
 			require.Equal(t, 2, n.keys(partition)["k"])
-			require.Less(t, c.Progress().Compacted.Index, tombstone)
+			require.Less(t, c.Progress().Compacted.Of(1), tombstone)
 		})
 	}
 }
@@ -80,28 +81,14 @@ func TestEarlierCatalog(t *testing.T) {
 	c := n.smallCleaner(nil)
 	require.NoError(t, c.Run())
 	saved := c.Progress().Compacted
-	require.NotZero(t, saved.Index)
-	require.Equal(t, n.log.LastPlace().Index, saved.Epoch)
+	require.NotZero(t, saved)
+	altered := n.log.LastPlace().Index
 
 	require.NoError(t, n.log.Close())
-	n.openUpTo(saved.Epoch - 1)
+	n.openUpTo(altered - 1)
 	c = New(Options{Log: n.log, Catalog: n.catalog.Reader(), Compacted: saved})
 	require.NoError(t, c.Run())
 	require.Equal(t, saved, c.Progress().Compacted)
-}
-
-// TestCompactedOfLongerLog gives the cleaner a value from before the log was restored to an earlier entry. The value
-// may not cover all compacted topics of the restored log, so the cleaner must begin again.
-func TestCompactedOfLongerLog(t *testing.T) {
-	n, partition, _, tombstone := deletedKey(t)
-	n.allow(0)
-	for _, since := range []uint64{n.log.LastPlace().Index, n.log.LastPlace().Index + 100} {
-		c := New(Options{Log: n.log, Catalog: n.catalog.Reader(), Compacted: watermark.Compacted{Index: n.log.LastPlace().Index, Epoch: since}})
-		require.NoError(t, c.Run())
-		require.Equal(t, n.catalog.Reader().Watermarks().Epoch, c.Progress().Compacted.Epoch)
-		require.Greater(t, c.Progress().Compacted.Index, tombstone)
-		require.Equal(t, 1, n.keys(partition)["k"])
-	}
 }
 
 // The lag rises when a compaction has read the tombstone, but has not reached the older record yet.
@@ -127,7 +114,7 @@ func TestLagRaisedDuringCompaction(t *testing.T) {
 	c = New(o)
 	require.NoError(t, c.Run())
 	require.NotZero(t, n.catalog.Reader().AppliedSettings())
-	require.Greater(t, c.Progress().Compacted.Index, tombstone)
+	require.Greater(t, c.Progress().Compacted.Of(1), tombstone)
 	require.Equal(t, 1, n.keys(partition)["k"])
 	require.NoError(t, n.log.Close())
 }
@@ -150,7 +137,7 @@ func TestReturnedTombstoneGoes(t *testing.T) {
 	w, _, err := d.log.Replace(1)
 	require.NoError(t, err)
 	require.NoError(t, errors.Join(w.Add(&stored), w.Finish(s.Last)))
-	d.c.Replaced(s.Last.Index + 1)
+	d.c.Replaced(compactedTo(s.Last.Index))
 	require.True(t, d.has(secret))
 	d.rests()
 	require.False(t, d.has(secret))

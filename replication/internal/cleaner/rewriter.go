@@ -17,20 +17,24 @@ type rewriter struct {
 	deadlines *deadlines
 	inventory *inventory
 
-	forced int64 // bytes of the segments that runOnce has cleaned because they were due
+	forced int64  // bytes of the segments that runOnce has cleaned because they were due
+	pinned uint64 // see pin
 }
 
-// rewrite cleans segments up to index limit for as long as that is worth it. It merges them up to size bytes, and up to half
+// rewrite cleans segments up to index limit for as long as that is worth it. It merges them up to their full size, and up to half
 // of the free space, because the old segments stay until the new one is complete.
-func (r *rewriter) rewrite(limit uint64, size int64) error {
+func (r *rewriter) rewrite(limit uint64) error {
 	for {
 		segments, err := r.inventory.segments(limit)
 		if err != nil {
 			return err
 		}
 		r.markDue(segments)
+		for i := range segments {
+			segments[i].pinned = segments[i].Last.Index <= r.pinned
+		}
 		free, _ := r.o.Free()
-		from, to := choose(segments, min(size, free/2), r.urgent)
+		from, to := choose(segments, min(r.o.SegmentBytes, free/2), r.urgent)
 		if from == to {
 			return nil
 		}
@@ -46,6 +50,13 @@ func (r *rewriter) rewrite(limit uint64, size int64) error {
 			}
 		}
 	}
+}
+
+// pin keeps the segments up to an index from being merged until unpin is called, because a compaction relies on their bounds.
+func (r *rewriter) pin(index uint64) (unpin func()) {
+	before := r.pinned
+	r.pinned = max(before, index)
+	return func() { r.pinned = before }
 }
 
 // markDue marks the segments that must lose their removed records now. The shortest bounds come first. But each call of runOnce
@@ -131,7 +142,7 @@ func (r *rewriter) clean(after, last uint64, retain storage.KeepFunc) error {
 		if err != nil {
 			return nil, err
 		}
-		if _, fate, _ := r.judge(row, body); fate == unneeded { // after an error, the batch stays
+		if fate, _ := r.judge(row, body); fate == unneeded { // after an error, the batch stays
 			out = nil
 		}
 		return out, r.pace(len(body) + len(out))

@@ -2,6 +2,7 @@ package cleaner
 
 import (
 	"cmp"
+	"errors"
 	"time"
 )
 
@@ -16,18 +17,33 @@ type Needs struct {
 // schedule is what other goroutines know about the timers.
 type schedule struct {
 	Needs
-	first timer         // the earliest one with a deadline
-	held  time.Duration // see Delay.Tombstones
+	first      timer         // the earliest one with a deadline
+	tombstones time.Duration // as in Delay
+	topics     []SlowTopic   // as in Delay
 	// obstacle is the reason why the last call of Run has left work undone, or nil.
 	obstacle error
 }
 
+// errIncomplete is the obstacle after a compaction that has left obsolete records.
+var errIncomplete = errors.New("compaction has skipped a segment that it could not clean: see the server's log")
+
 // request ends the active segment if its timers are due, and tells other goroutines what the cleaner needs. The log may be cleaned up
 // to index limit.
-func (c *Cleaner) request(limit uint64) error {
-	c.compactor.watchTombstones()
-	next := schedule{Needs: Needs{Wake: c.deadlines.wake}, first: earliest(c.deadlines.tombstones, c.deadlines.full), held: c.compactor.watchLimit()}
-	required := max(c.catalog.Watermarks().RequiredCompaction(c.progress.compacted()), c.deadlines.abortedDue())
+func (c *Cleaner) request(limit uint64) (err error) {
+	if c.compactor.tombstones, err = c.compactor.watchTombstones(); err != nil {
+		return err
+	}
+	next := schedule{
+		Needs: Needs{Wake: c.deadlines.wake}, first: earliest(c.deadlines.tombstones, c.deadlines.full),
+		tombstones: c.compactor.tombstones.delay, topics: c.compactor.slowTopics(),
+	}
+	for _, h := range c.ledger.holds {
+		next.first = earliest(next.first, h.timer)
+		if h.reason == failed {
+			next.obstacle = errIncomplete
+		}
+	}
+	required := max(c.watermarks.RequiredCompaction(c.progress.compacted()), c.compactor.tombstones.awaited, c.deadlines.abortedDue())
 	sealed, open := c.log.Segments()
 	all := append(sealed, open...)
 	for i := range all {
@@ -46,7 +62,6 @@ func (c *Cleaner) request(limit uint64) error {
 		}
 		last := s.Last.Index
 		if isOpen && i == len(all)-1 {
-			var err error
 			last, err = c.log.Roll()
 			if _, err := c.tolerate(err); err != nil {
 				return err
@@ -76,6 +91,8 @@ type Delay struct {
 	// Tombstones is how long tombstones have waited until all nodes have compacted past them. It is 0 until that is longer than the
 	// default of max.compaction.lag.ms.
 	Tombstones time.Duration
+	// Topics has up to ten topics that are hard to compact, even if no deadline is missed. Do not modify it.
+	Topics []SlowTopic
 
 	Overdue time.Duration // 0: no deadline is missed, and Waiting and Err are zero, too
 	Waiting bool          // the leader has not permitted the cleaning yet
@@ -89,7 +106,7 @@ func (c *Cleaner) Delay() Delay {
 	defer c.mu.Unlock()
 	s := &c.schedule
 	if !s.first.running || now <= s.first.deadline {
-		return Delay{Tombstones: s.held}
+		return Delay{Tombstones: s.tombstones, Topics: s.topics}
 	}
-	return Delay{s.held, time.Duration(now-s.first.deadline) * time.Millisecond, s.Wanted > 0, s.obstacle}
+	return Delay{s.tombstones, s.topics, time.Duration(now-s.first.deadline) * time.Millisecond, s.Wanted > 0, s.obstacle}
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/internal/planted"
+	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -16,6 +17,7 @@ type workspace struct {
 	o   Options
 	view
 	progress progress
+	ledger   ledger
 
 	urgent  bool            // disk space is short
 	failed  map[uint64]bool // the last entries of the segments that could not be cleaned in this run
@@ -34,7 +36,7 @@ func (w *workspace) tolerate(err error) (failed bool, fatal error) {
 	switch {
 	case err == nil:
 		return false, nil
-	case w.stopped != nil, errors.Is(err, catalog.ErrIncomplete),
+	case w.stopped != nil, errors.Is(err, catalog.ErrIncomplete), errors.Is(err, errOvertaken),
 		errors.Is(err, storage.ErrClosed), errors.Is(err, storage.ErrFailed), errors.Is(err, storage.ErrReadOnly):
 		return true, err
 	}
@@ -64,39 +66,35 @@ func (w *workspace) compactionBound(p *catalog.Policy) int64 {
 	return w.bound(max(p.MaxCompactionLagMillis-p.MinCompactionLagMillis, p.MinCompactionLagMillis/4))
 }
 
-// shortest returns the shortest of a bound over the policies of all topics.
-func (w *workspace) shortest(bound func(*catalog.Policy) int64) int64 {
-	least := int64(maxBound)
-	for _, p := range w.catalog.Policies() {
-		least = min(least, bound(&p))
-	}
-	return least
+// defaultCompactionBound is compactionBound for a topic without settings.
+func (w *workspace) defaultCompactionBound() int64 {
+	return w.compactionBound(new(w.catalog.Defaults()))
 }
 
 // anyRemoved returns the bound for bytes that may be removed records of any topic.
 func (w *workspace) anyRemoved() int64 {
-	return w.shortest(func(p *catalog.Policy) int64 { return w.bound(p.SegmentMillis) })
+	least := int64(maxBound)
+	for _, p := range w.catalog.Policies() {
+		least = min(least, w.bound(p.SegmentMillis))
+	}
+	return least
 }
 
 // view has answers of the catalog.
 type view struct {
 	catalog *catalog.Reader
-	// These do not change during a call of Run.
-	now     int64            // a lower estimate, from the newest clock entry
-	epoch   uint64           // see watermark.Limits
-	older   map[int64]uint64 // results of olderThan
-	deleted map[int64]uint64 // results of deletable
+	// These change only in refresh.
+	now        int64 // a lower estimate, from the newest clock entry
+	watermarks watermark.View
+	older      map[int64]uint64             // results of olderThan
+	permitted  map[int64]watermark.PerTopic // results of permittedTombstones
 }
 
-// refresh gets the state of the catalog. It reports whether the epoch has changed: compaction was enabled for an existing
-// topic, or the log was restored to an earlier entry.
-func (v *view) refresh() (changed bool) {
+// refresh gets the state of the catalog.
+func (v *view) refresh() {
 	v.now, _ = v.catalog.Clock().Time()
-	epoch := v.catalog.Watermarks().Epoch
-	changed = epoch != v.epoch
-	v.epoch = epoch
-	v.older, v.deleted = map[int64]uint64{}, map[int64]uint64{}
-	return changed
+	v.watermarks = v.catalog.Watermarks()
+	v.older, v.permitted = map[int64]uint64{}, map[int64]watermark.PerTopic{}
 }
 
 // fate says whether readers need a batch.
@@ -108,16 +106,16 @@ const (
 	unneeded // it is before the start of its partition, of a deleted topic, aborted, empty, or in the bucket
 )
 
-// judge returns the policy of a batch's topic, and the batch's fate. The error wraps catalog.ErrIncomplete if the catalog cannot tell,
+// judge returns the fate of a batch. The error wraps catalog.ErrIncomplete if the catalog cannot tell,
 // because the node has emptied it to copy the log.
-func (v *view) judge(row batch.Row, body []byte) (catalog.Policy, fate, error) {
-	p, first, exists := v.catalog.Stored(row.Partition)
+func (v *view) judge(row batch.Row, body []byte) (fate, error) {
+	_, first, exists := v.catalog.Stored(row.Partition)
 	partition, err := v.catalog.View(row.Partition)
 	switch end := row.Offset + uint64(row.Count); {
 	case errors.Is(err, catalog.ErrUnknown), err == nil && end <= max(first, partition.Start):
-		return p, unneeded, nil
+		return unneeded, nil
 	case err != nil || !exists:
-		return p, undecided, catalog.ErrIncomplete
+		return undecided, catalog.ErrIncomplete
 	}
 	aborted, err := partition.Aborted(row.Partition, row.Offset, body)
 	if planted.Bug("aborted record kills") {
@@ -125,11 +123,11 @@ func (v *view) judge(row batch.Row, body []byte) (catalog.Policy, fate, error) {
 	}
 	switch {
 	case aborted, len(body) >= batch.HeaderSize && batch.IsEmpty(body):
-		return p, unneeded, nil
+		return unneeded, nil
 	case err != nil, row.Offset+uint64(row.Count) > partition.Stable:
-		return p, undecided, err
+		return undecided, err
 	}
-	return p, needed, nil
+	return needed, nil
 }
 
 // isDeleted reports whether a partition was deleted. The catalog may become complete at any time, so it must answer at once.
@@ -148,16 +146,26 @@ func (v *view) olderThan(age int64) uint64 {
 	return index
 }
 
-// deletable returns the index up to which tombstones may go in topics with this delete.retention.ms, if the log is
-// compacted up to there.
-func (v *view) deletable(age int64) uint64 {
-	index, ok := v.deleted[age]
-	if !ok {
-		index = v.catalog.Clock().PermittedTombstones(v.now, age)
-		if planted.Bug("tombstone ages from append") {
-			index = min(v.catalog.Clock().PermittedTombstones(v.now, 0), v.olderThan(age))
-		}
-		v.deleted[age] = index
+// oldEnough returns the last entry whose records of a topic have reached its min.compaction.lag.ms. Up to the limit for tombstones,
+// the lag does not count: other nodes have compacted that far, perhaps before the lag was raised.
+func (v *view) oldEnough(t *catalog.Compactable) uint64 {
+	if t.Policy.MinCompactionLagMillis <= 0 {
+		return none
 	}
-	return index
+	return max(v.olderThan(t.Policy.MinCompactionLagMillis), t.Required(v.watermarks.Limits))
+}
+
+// permittedTombstones says how far the cluster lets tombstones go in topics with this delete.retention.ms. The result is limited
+// by v.watermarks, so it is not newer than any topic that the catalog has described since refresh.
+func (v *view) permittedTombstones(age int64) watermark.PerTopic {
+	permitted, ok := v.permitted[age]
+	if !ok {
+		aged := v.catalog.Clock().AgedTombstones(v.now, age)
+		if planted.Bug("tombstone ages from append") {
+			aged = watermark.NewPerTopic(v.olderThan(age))
+		}
+		permitted = v.watermarks.PermittedTombstones(v.catalog.Durable(), aged)
+		v.permitted[age] = permitted
+	}
+	return permitted
 }

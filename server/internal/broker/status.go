@@ -73,6 +73,9 @@ func (b *Broker) erasureStatus() api.ErasureStatus {
 	delay := b.Node.Delay()
 	st := api.ErasureStatus{OverdueSeconds: delay.Overdue.Seconds(), Waiting: delay.Waiting, TombstoneSeconds: delay.Tombstones.Seconds()}
 	st.RetentionDisputed = b.Node.RetentionDisputed()
+	for _, t := range delay.Topics {
+		st.SlowTopics = append(st.SlowTopics, api.SlowTopic{Name: t.Name, Reason: t.Reason.String()})
+	}
 	if delay.Err != nil {
 		st.Obstacle = delay.Err.Error()
 	}

@@ -1,0 +1,117 @@
+package catalog
+
+import (
+	"strconv"
+
+	"github.com/zue-log/zue/replication/watermark"
+)
+
+// A topic's watermark.History is stored as two settings that clients do not see, so checkpoints and new partitions get it like any other.
+
+func (s settings) history() (h watermark.History) {
+	for v := range s.all() {
+		switch v.Setting {
+		case compactedSince:
+			h.Since, _ = strconv.ParseUint(v.Value, 10, 64) // it was checked
+		case frozenTombstones:
+			h.Frozen, _ = strconv.ParseUint(v.Value, 10, 64)
+		}
+	}
+	return h
+}
+
+// withHistory adds the topic's new history to a change of its settings in the entry with this index. The end of an import counts as turning
+// compaction off and on again, so that delete.retention.ms begins when consumers can read the tombstones.
+func (t *topicTable) withHistory(index uint64, first uint32, old, change settings) settings {
+	before, after := old.policy(Policy{}), old.with(change).policy(Policy{})
+	endsImport := before.Compact && before.Importing && !after.Importing
+	if before.Compact == after.Compact && !endsImport {
+		return change
+	}
+	topic := watermark.Topic{ID: first, Compact: before.Compact, History: old.history()}
+	topic.TurnOff(t.clock.state.added().limits)
+	if after.Compact {
+		topic.TurnOn(index)
+	}
+	values := change.table()
+	values[compactedSince] = SettingValue{Setting: compactedSince, Value: strconv.FormatUint(topic.Since, 10)}
+	values[frozenTombstones] = SettingValue{Setting: frozenTombstones, Value: strconv.FormatUint(topic.Frozen, 10)}
+	return values.settings()
+}
+
+// forgetHistories is called for the log of a new cluster. No other log can be mixed with it, and after a salvage, the histories may be wrong.
+func (t *topicTable) forgetHistories() {
+	forget := settingTable{compactedSince: {Setting: compactedSince, Op: Unset}, frozenTombstones: {Setting: frozenTombstones, Op: Unset}}
+	for _, listed := range t.sorted {
+		if t.policies.settings(listed.first).history() != (watermark.History{}) {
+			t.policies.alter(&alteration{listed.first, t.numbers(listed.first, applied), forget.settings()})
+		}
+	}
+}
+
+// Compactable has what compaction must know about a partition at one moment.
+type Compactable struct {
+	watermark.Topic
+	Policy Policy
+	// FirstOpen is the index of the partition's first entry with a batch of an open transaction, or math.MaxUint64.
+	FirstOpen uint64
+}
+
+// CompactionReader is the part of a [Reader] that knows which topics are or were compacted. Its methods return [ErrIncomplete] unless
+// the catalog is complete.
+type CompactionReader struct{ *tables }
+
+// Partition describes a partition. A deleted one has the default policy, and looks as if it had never been compacted.
+func (r CompactionReader) Partition(number uint32) (Compactable, error) {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	c := Compactable{Policy: *r.topics.policies.policy(number)}
+	if !r.log.complete() {
+		return c, ErrIncomplete
+	}
+	c.ID = number
+	if r.topics.get(number, applied) != nil {
+		c.Topic = r.topicOf(number)
+	}
+	c.FirstOpen = r.transactions.open.firstOpen(number).firstIndex
+	return c, nil
+}
+
+func (r CompactionReader) topicOf(partition uint32) watermark.Topic {
+	t := watermark.Topic{ID: *r.topics.firstOfTopic(partition)}
+	if p := r.topics.policies.of[partition]; p != nil {
+		t.Compact, t.History = p.Compact, p.history
+	}
+	return t
+}
+
+// Topics returns the topics that are or were compacted. It visits all topics.
+func (r CompactionReader) Topics() (found []watermark.Topic, err error) {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	if !r.log.complete() {
+		return nil, ErrIncomplete
+	}
+	for _, listed := range r.topics.sorted {
+		if r.topics.get(listed.first, applied) == nil {
+			continue
+		}
+		if t := r.topicOf(listed.first); t.Horizon() > 0 {
+			found = append(found, t)
+		}
+	}
+	return found, nil
+}
+
+// NewestSince returns the highest [watermark.History.Since] of any topic.
+func (r CompactionReader) NewestSince() (index uint64, err error) {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	if !r.log.complete() {
+		return 0, ErrIncomplete
+	}
+	for _, p := range r.topics.policies.distinct {
+		index = max(index, p.history.Since)
+	}
+	return index, nil
+}
