@@ -135,6 +135,9 @@ func (m *Message) Encode(reserve int) [][]byte {
 		b = field.AppendUvarints(b, r.SeenClaim, r.Retention.Millis, r.Retention.Bytes, r.Retention.BucketKeepMillis)
 	case KindFetch, KindCopy:
 		b = field.AppendUvarints(b, m.FirstIndex, m.LastIndex)
+	case KindCommitted:
+		b = appendPlace(b, &m.Committed)
+		b = field.AppendUvarints(b, m.Term)
 	case KindStored:
 		return m.appendStored(b)
 	case KindEntries:
@@ -302,6 +305,8 @@ func DecodeMessage(b []byte) (*Message, error) {
 	case KindPromise, KindPromised:
 		m.Founders = readIDs[PeerID](&r.Reader)
 	case KindJoin, KindCampaign:
+	case KindCommitted:
+		m.Committed, m.Term = r.place(), r.Uvarint()
 	case KindReport:
 		m.Report = r.report()
 	case KindFetch, KindCopy:

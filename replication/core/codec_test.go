@@ -85,6 +85,8 @@ func goldenMessages() map[string]*Message {
 		RawEntries: storage.RawEntries{Format: 3, Seed: 0x5eed, Bytes: []byte("entries!")}, Through: 160,
 		Upto: storage.Place{Index: 155, Term: 6, Offset: 300, Chain: 0x1234},
 	}
+	committed := message(KindCommitted)
+	committed.Committed, committed.Term = storage.Place{Index: 202, Term: 6, Offset: 300, Chain: 0x0102030405060708}, 7
 	cannotHelp := message(KindStored)
 	cannotHelp.FirstIndex, cannotHelp.LastIndex = 101, 205
 	entries := message(KindEntries)
@@ -96,7 +98,7 @@ func goldenMessages() map[string]*Message {
 	return map[string]*Message{
 		"hello": hello, "welcome": welcome, "promise": promise, "promised": promised,
 		"join": message(KindJoin), "campaign": message(KindCampaign), "report": report, "fetch": fetch, "entries": entries,
-		"copy": copyRequest, "stored": stored, "cannot_help": cannotHelp,
+		"copy": copyRequest, "stored": stored, "cannot_help": cannotHelp, "committed": committed,
 		"raft_app": raft(&pb.Message{
 			Type: pb.MsgApp.Enum(), LogTerm: new(uint64(7)), Index: new(uint64(199)), Commit: new(uint64(198)),
 			Entries: []*pb.Entry{
@@ -160,7 +162,7 @@ func TestMessageFields(t *testing.T) {
 		}
 		return n
 	}
-	require.Equal(t, 16, count(reflect.TypeFor[Message]()))
+	require.Equal(t, 18, count(reflect.TypeFor[Message]()))
 	require.Equal(t, 5, count(reflect.TypeFor[watermark.Source]()))
 	require.Equal(t, 10, count(reflect.TypeFor[Report]()))
 	require.Equal(t, 2, count(reflect.TypeFor[Cleaned]()))
@@ -281,6 +283,9 @@ func someMessage(rng *rand.Rand) *Message {
 				Raise: random(rng), Decided: random(rng), Forgotten: random(rng), Tiered: random(rng)}
 			m.Stored = &storage.Stored{RawEntries: storage.RawEntries{Format: byte(random(rng)), Seed: uint32(random(rng)), Bytes: make([]byte, rng.IntN(9))}, Through: random(rng), Upto: place()}
 		}
+	case KindCommitted:
+		m.Committed = storage.Place{Index: random(rng), Term: random(rng), Offset: random(rng), Chain: random(rng)}
+		m.Term = random(rng)
 	case KindFetch, KindCopy:
 		m.FirstIndex, m.LastIndex = random(rng), random(rng)
 	case KindEntries:

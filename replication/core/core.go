@@ -276,6 +276,8 @@ func (c *Core) Step(m *Message) error {
 		if c.static() && m.From == c.cfg.Preferred && c.rn != nil && c.leaderless() {
 			_ = c.rn.Campaign()
 		}
+	case KindCommitted:
+		c.learnCommit(m)
 	case KindReport:
 		if c.rn != nil {
 			p := c.membership.peer(m.Peer)
@@ -360,6 +362,7 @@ func (c *Core) Tick() {
 		c.tickCheckpoint()
 	default:
 		c.report()
+		c.announceCommit()
 	}
 	if c.replaced() {
 		c.reincarnate()

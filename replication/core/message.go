@@ -43,7 +43,9 @@ const (
 	KindCopy
 	// KindStored answers with some of it, beginning with the first, or with nothing if the sender cannot help.
 	KindStored
-	lastKind = KindStored
+	// KindCommitted announces that a change of membership is committed. Only nodes without a leader send it.
+	KindCommitted
+	lastKind = KindCommitted
 )
 
 // Message is a message from the core of one node to that of another. Messages may be lost, duplicated and reordered,
@@ -78,6 +80,9 @@ type Message struct {
 	Source watermark.Source
 	// Entries begin at FirstIndex (KindEntries).
 	Entries []*pb.Entry
+	// Committed is the position after an entry that was committed in Term or earlier (KindCommitted).
+	Committed storage.Place
+	Term      uint64
 
 	// These are not sent. See CatchUp and Load.
 	catchUp bool

@@ -216,17 +216,19 @@ func (w *world) mayLose(lost ...*node) bool {
 	}
 	for _, voters := range append(w.nextVoters(&leader), leader.Voters, leader.Outgoing) {
 		healthy := 0
+		isSaved := false
 		for _, p := range voters {
 			n := w.nodes[p.Node()-1]
 			if slices.Contains(lost, n) || n.core == nil {
 				continue
 			}
-			// A node that has not heard that a change of membership is complete still follows the old one.
-			if s := n.core.Status(); s.Self == p && !s.Changing && slices.Equal(s.Voters, leader.Voters) && n.healthy() {
+			// One survivor must have saved that the last change of membership is complete, so that it can tell the others.
+			if s := n.core.Status(); s.Self == p && slices.Equal(s.Voters, leader.Voters) && n.healthy() {
 				healthy++
+				isSaved = isSaved || !s.Changing
 			}
 		}
-		if len(voters) > 0 && healthy < len(voters)/2+1 {
+		if len(voters) > 0 && (healthy < len(voters)/2+1 || !isSaved) {
 			return false
 		}
 	}
