@@ -155,3 +155,31 @@ func TestElectionOfPromotedLearner(t *testing.T) {
 	s.nodes[2].outliveLeader()
 	s.requireElection()
 }
+
+// The other nodes stop campaigning when the preferred node becomes a voter, although that node may not have the entry yet.
+func TestElectionWhilePreferredNodeMissesItsPromotion(t *testing.T) {
+	s := startThree(t)
+	preferred := s.nodes[0]
+	require.NoError(t, preferred.changeList(removal(1)))
+	s.tick(nil, 60)
+	s.static = true
+	for _, n := range s.nodes[1:] {
+		n.crash()
+		n.boot()
+	}
+	s.tick(nil, 60)
+	leader := s.leader()
+	preferred.replaceDisk()
+	s.intercept = func(m *core.Message) bool {
+		status := preferred.core.Status()
+		isLearner := len(status.Voters) == 2 && len(status.Learners) == 1
+		return m.To == preferred.id && isLearner
+	}
+	require.NoError(t, leader.add(1))
+	s.tick(nil, 40)
+	require.Len(t, leader.core.Status().Voters, 3)
+	require.Len(t, preferred.core.Status().Voters, 2)
+	s.intercept = nil
+	leader.crash()
+	s.requireElection()
+}

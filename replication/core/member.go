@@ -125,7 +125,8 @@ const lazyTicks = 50
 // other nodes in turn to campaign. The elected node accepts no appends. It sends the preferred node the missing
 // entries, and then transfers leadership to it.
 func (c *Core) requestCampaign() {
-	if !c.static() || c.cfg.Self != c.cfg.Preferred || c.st.phase < phaseActive {
+	// The node asks even as a learner, because it may have missed its promotion, after which the others no longer campaign.
+	if !c.cfg.Static || c.cfg.Self != c.cfg.Preferred || c.st.phase < phaseActive {
 		return
 	}
 	mayStillWin := c.role == raft.StateCandidate || len(c.tail.writes) > 0
