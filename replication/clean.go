@@ -61,13 +61,10 @@ func (n *Node) every(ctx context.Context, do func() error) {
 	}
 }
 
-// clean runs the cleaner, and reports to the core. Damage that it finds must be repaired soon, because it keeps tombstones on all nodes.
+// clean runs the cleaner, and reports to the core.
 func (n *Node) clean(ctx context.Context) error {
 	err := n.cleaner.Run()
 	n.cleanerRuns.Add(1)
-	if damage := storage.DamageIn(err); damage != nil {
-		n.Damaged(damage)
-	}
 	_, _ = n.reportCleaned(ctx) // it fails only if the node stops
 	return err
 }
@@ -275,7 +272,8 @@ func (n *Node) newCleaner(ctx context.Context) *cleaner.Cleaner {
 		Log: n.log, Catalog: n.catalog, Compacted: n.core.Watermarks().Current().Compacted,
 		SegmentBytes: n.opts.Core.SegmentBytes, Logger: n.opts.Logger,
 		CompactionMemory: int64(n.opts.MemoryBytes) / 8 * 3, ReservedTopics: n.opts.Core.ReservedTopics,
-		Free: n.freeForCleaner,
+		Free:    n.freeForCleaner,
+		Damaged: n.Damaged, // damage keeps tombstones on all nodes
 		Pace: func(bytes int) error {
 			pace.appended.Store(n.limiter.appended.Load())
 			pace.spend(bytes)

@@ -124,6 +124,22 @@ func TestCompactionKeepsCommittedValues(t *testing.T) {
 	}
 }
 
+func TestOpenTransactionHoldsOnlyItsTopic(t *testing.T) {
+	p := startTransactor(t, compacted...)
+	p.create(compacted...)
+	p.put(1, "k", []byte("old"))
+	p.begin(nil)
+	p.put(3, "gone", []byte("old"))
+	p.put(3, "gone", nil)
+	p.until(func() bool { return !p.anyHas("gone:3") && !p.anyHas("gone:0") }, func() { p.cleanAll(p.nodes) })
+	require.Equal(t, []string{"old"}, p.led.committed())
+
+	p.restartAll()
+	p.end(catalog.Commit)
+	p.until(func() bool { return !p.anyHas("k:0") }, func() { p.cleanAll(p.nodes) })
+	require.False(t, p.anyHas("k:3"))
+}
+
 func TestRangesWaitForAllMembers(t *testing.T) {
 	p := startTransactor(t)
 	p.begin([]byte("aborted"))

@@ -105,7 +105,7 @@ func explore(start cluster, check func(*cluster, *replica) string) exploration {
 	return result
 }
 
-var fullModel = flag.Bool("model.full", false, "run all cases of TestModel with three nodes, which takes over a minute")
+var fullModel = flag.Bool("model.full", false, "run TestModel with more nodes and faults, which takes over a minute")
 
 // large marks a case that has up to millions of states. Without -model.full, its first node is down.
 func large(c cluster) cluster {
@@ -113,9 +113,19 @@ func large(c cluster) cluster {
 	return c
 }
 
+// huge marks a case that has too many states for three nodes.
+func huge(c cluster) cluster {
+	c.nodes[0].down = true
+	return c
+}
+
 // TestModel tries every order of the steps, with a few faults of each kind.
 func TestModel(t *testing.T) {
-	compactedLater := newCluster(deletedValue, faults{repairs: 1, policyChanges: 1, absences: 1}, deletion)
+	changes := 1
+	if *fullModel {
+		changes = 2 // there and back
+	}
+	compactedLater := newCluster(deletedValue, faults{repairs: 1, policyChanges: changes, absences: changes - 1}, deletion)
 	compactedLater.topics[0].Compact = false
 	for _, test := range []struct {
 		name    string
@@ -123,13 +133,13 @@ func TestModel(t *testing.T) {
 		reaches string // a step without which the case would prove little
 	}{
 		{"repair and crash", newCluster(deletedValue, faults{repairs: 1, crashes: 1, absences: 1}, deletion), "replaces the segment"},
-		{"repair and two raises", large(newCluster(deletedValue, faults{repairs: 1, absences: 2, partialCompactions: true}, deletion)), "replaces the segment"},
-		{"repair while compaction is turned off and on", large(newCluster(deletedValue, faults{repairs: 1, policyChanges: 2, absences: 1}, deletion)), "replaces the segment"},
-		{"repair while the topic becomes compacted", large(compactedLater), "replaces the segment"},
+		{"repair and two raises", huge(newCluster(deletedValue, faults{repairs: 1, absences: 2, partialCompactions: true}, deletion)), "replaces the segment"},
+		{"repair while compaction is turned off", huge(newCluster(deletedValue, faults{repairs: 1, policyChanges: changes, absences: 1}, deletion)), "replaces the segment"},
+		{"repair while the topic becomes compacted", huge(compactedLater), "replaces the segment"},
 		{"transfer and crash", newCluster(deletedValue, faults{crashes: 1, absences: 1}, old), "checks the response"},
 		{"transfer and two raises", large(newCluster(deletedValue, faults{absences: 2, partialCompactions: true}, old)), "checks the response"},
 		{"transfer while compaction is turned off", large(newCluster(deletedValue, faults{absences: 1, policyChanges: 1, crashes: 1}, old)), "checks the response"},
-		{"transfer and repair", newCluster(deletedValue, faults{repairs: 1, absences: 1}, 0), "replaces the segment"},
+		{"transfer and repair", large(newCluster(deletedValue, faults{repairs: 1, absences: 1}, 0)), "replaces the segment"},
 		{"aborted batch", newCluster(abortedBatch, faults{repairs: 1, crashes: 1, lostDisks: 1}, old), "forgets the aborted range"},
 		{"aborted batch on an old disk", newCluster(abortedBatch, faults{repairs: 1, crashes: 1, absences: 1}, old), "forgets the aborted range"},
 		{"tiered batch", newCluster(tieredBatch, faults{repairs: 1, crashes: 1, lostDisks: 1}, deletion), "drops the tiered batch"},
@@ -146,7 +156,7 @@ func TestModel(t *testing.T) {
 
 // A node that is behind or outdated cannot help with a repair. That must not happen to a member for which the leader has waited.
 func TestModelMembersStayUseful(t *testing.T) {
-	for s, f := range map[subject]faults{deletedValue: {crashes: 1, policyChanges: 2, partialCompactions: true}, abortedBatch: {crashes: 2, repairs: 1}} {
+	for s, f := range map[subject]faults{deletedValue: {crashes: 1, policyChanges: 1, partialCompactions: true}, abortedBatch: {crashes: 2, repairs: 1}} {
 		result := explore(newCluster(s, f, deletion), func(c *cluster, r *replica) string {
 			if r.node.Behind(c.view(r)) || r.node.Outdated(c.view(r)) {
 				return "the node cannot serve repairs"

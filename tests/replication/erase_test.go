@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -256,11 +257,15 @@ func TestDoctorNamesWhatHoldsTombstonesBack(t *testing.T) {
 	t.Parallel()
 	c := startErasing(t, 1, "--max-compaction-lag=1s")
 	n, all := c.nodes[0], c.dial()
-	topicWith(t, all, "lagging", client.Settings{"cleanup.policy": "compact", "min.compaction.lag.ms": "3600000"}, keyed("k", "v"))
+	var lagging []string // one more than the exceptions of a watermark
+	for i := range 65 {
+		lagging = append(lagging, fmt.Sprint("lagging", i))
+		topicWith(t, all, lagging[i], client.Settings{"cleanup.policy": "compact", "min.compaction.lag.ms": "3600000"}, keyed("k", "v"))
+	}
 	topicWith(t, all, "table", client.Settings{"cleanup.policy": "compact", "delete.retention.ms": "100"}, client.Record{Key: []byte("SECRET")})
 	doctorSays := func(want bool) func() error {
 		return func() error {
-			if out := n.command("doctor"); strings.Contains(out, "compacted all topics: lower min.compaction.lag.ms") != want {
+			if out := n.command("doctor"); strings.Contains(out, "if more than 64 topics have it") != want {
 				return fmt.Errorf("it is\n%s", out)
 			}
 			return nil
@@ -268,9 +273,36 @@ func TestDoctorNamesWhatHoldsTombstonesBack(t *testing.T) {
 	}
 	c.eventually("the diagnosis", doctorSays(true))
 	require.Error(t, c.find("SECRET"))
-	require.NoError(t, all.AlterTopics(t.Context(), client.Settings{"min.compaction.lag.ms": "0"}, "lagging"))
+	require.NoError(t, all.AlterTopics(t.Context(), client.Settings{"min.compaction.lag.ms": "0"}, lagging[0]))
 	c.waitErased("SECRET")
 	c.eventually("the end of the diagnosis", doctorSays(false))
+}
+
+// A few KB expand to 90 MiB of keys. The other topic loses its tombstone, and doctor names the cause of the load.
+func TestDoctorNamesExpensiveTopic(t *testing.T) {
+	t.Parallel()
+	c := startErasing(t, 1, "--max-compaction-lag=1s")
+	all, settings := c.dial(), client.Settings{"cleanup.policy": "compact", "delete.retention.ms": "100"}
+	bomb := topicWith(t, all, "bomb", nil) // it becomes compacted when one compaction can take all its batches
+	b, err := client.EncodeBatch(slices.Repeat([]client.Record{keyed(strings.Repeat("k", 1<<19), "v")}, 18), batch.CodecZstd)
+	require.NoError(t, err)
+	for range 10 {
+		_, err = bomb.AppendBatch(t.Context(), b)
+		require.NoError(t, err)
+	}
+	topicWith(t, all, "first", settings, client.Record{Key: []byte("RELEASED")})
+	c.waitErased("RELEASED")
+	require.NoError(t, all.AlterTopics(t.Context(), settings, "bomb"))
+	topicWith(t, all, "table", settings, client.Record{Key: []byte("SECRET")})
+	c.waitErased("SECRET")
+	c.eventually("the diagnosis", func() error {
+		if out := c.nodes[0].command("doctor"); !strings.Contains(out, `topic "bomb" is expensive to compact`) {
+			return fmt.Errorf("it is\n%s", out)
+		}
+		return within(c.nodes[0].metric("zue_compaction_slow_topics"), 1, 1)
+	})
+	require.NoError(t, all.DeleteTopics(t.Context(), "bomb"))
+	c.eventually("the end of the diagnosis", func() error { return within(c.nodes[0].metric("zue_compaction_slow_topics"), 0, 0) })
 }
 
 // After --max-downtime, a quiet cluster removes tombstones without a node. The key must not come back with the node.

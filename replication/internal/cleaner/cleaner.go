@@ -31,6 +31,8 @@ type Options struct {
 	// Free returns the free space of the log's disk, in bytes, and whether that is little. If it is, Run cleans each
 	// segment that has dead bytes, however few. Default: there is always room.
 	Free func() (bytes int64, little bool)
+	// Damaged is called as soon as Run finds damage, because Run can take days. It may be nil.
+	Damaged func(*storage.CorruptionError)
 	// SegmentBytes is the size up to which segments are merged, if the disk has room for that. Default: storage.DefaultSegmentBytes.
 	SegmentBytes int64
 	// CompactionMemory is the number of bytes of memory for keys while Run compacts topics. A key of any length takes
@@ -113,6 +115,7 @@ func (c *Cleaner) Run() error {
 
 // runOnce does each kind of work once. It cleans only some of the segments that are due, so that the other work does not wait long.
 func (c *Cleaner) runOnce() error {
+	c.problem = nil
 	if err := c.tryRun(); err != nil {
 		return err
 	}
@@ -122,7 +125,7 @@ func (c *Cleaner) runOnce() error {
 // tryRun is like runOnce, but returns only the errors with which Run must end.
 func (c *Cleaner) tryRun() error {
 	c.rewriter.forced = 0
-	c.failed, c.problem, c.stopped = map[uint64]bool{}, nil, nil
+	c.failed, c.stopped = map[uint64]bool{}, nil
 	c.view.refresh()
 	if !c.watermarks.Complete {
 		return nil

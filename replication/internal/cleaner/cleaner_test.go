@@ -121,7 +121,10 @@ func TestDamage(t *testing.T) {
 	require.NoError(t, f.Close())
 
 	c := New(Options{Log: n.log, Catalog: n.catalog.Reader(), SegmentBytes: storage.MinSegmentBytes})
+	var reported error
+	c.o.Damaged = func(e *storage.CorruptionError) { reported = e }
 	require.ErrorIs(t, c.Run(), storage.ErrCorrupt)
+	require.ErrorIs(t, reported, storage.ErrCorrupt)
 	require.Equal(t, s.Before.Index, c.Progress().Compacted.Of(1))
 	require.Less(t, n.sealedBytes(), s.Bytes+3000)
 	require.NoError(t, n.log.Close())

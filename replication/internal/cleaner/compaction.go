@@ -42,7 +42,7 @@ type compaction struct {
 	sincePause int64 // bytes that it has read, after decompression
 	excess     int64
 	fullRounds int
-	overtaken  bool // a pause has found a repair
+	repaired   bool // a pause has found a repair
 }
 
 // topicWork is what one compaction does for one topic.

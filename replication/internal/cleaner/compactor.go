@@ -5,7 +5,9 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/watermark"
+	"github.com/zue-log/zue/storage"
 )
 
 // compactor decides when to compact the log, runs the rounds of each compaction, and enters the results into the ledger.
@@ -33,8 +35,11 @@ func (c *compactor) updateLedger() error {
 		c.ledgerIsValid = false
 		clear(c.inventory.stripped)
 		if c.background != nil {
-			c.background.overtaken = true
+			c.background.repaired = true
 		}
+	}
+	if c.watermarks.Applied < c.progress.compacted().Highest() {
+		return catalog.ErrIncomplete // it is replaying the log, and may not know the topics that are exceptions
 	}
 	newestSince, err := c.catalog.Compaction().NewestSince()
 	if err != nil {
@@ -61,7 +66,7 @@ func (c *compactor) resumeTopics(topics []watermark.Topic) {
 		progressOf = reported.Of
 		c.ledger, c.ledgerIsValid = newLedger(reported.Highest()), true
 		c.attempted = c.ledger.shared
-		c.deadlines.failedSince = 0
+		c.deadlines.failedSince, c.deadlines.tombstonesFailed = 0, false
 	}
 	for _, t := range topics {
 		c.ledger.resume(t, progressOf(t.ID))
@@ -73,8 +78,12 @@ func (c *compactor) resumeTopics(topics []watermark.Topic) {
 // compact compacts the log up to index limit if it is time to.
 func (c *compactor) compact(limit uint64) error {
 	segments, err := c.inventory.segments(limit)
-	if err != nil || len(segments) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(segments) == 0 { // an empty one stands for the removed beginning of the log, whose holds and tombstones must leave the ledger
+		origin := c.log.Origin()
+		segments = []segment{{Segment: storage.Segment{Before: origin, Last: origin}}}
 	}
 	ready, err := c.readyHolds()
 	if err != nil {
@@ -161,10 +170,13 @@ func (c *compactor) due(segments []segment, ready readiness) *compaction {
 	if fresh > 0 && (fresh >= compacted/2 || c.urgent || behind) || behind && c.runs >= retryRuns {
 		return c.newCompaction(newest, allClasses)
 	}
+	if awaited := c.tombstones.awaited; c.attempted < awaited && awaited <= newest {
+		return c.newCompaction(newest, allClasses)
+	}
 	if class := c.deadlines.dueClass(segments, ready.dueClass); class > 0 {
 		return c.newCompaction(newest, class)
 	}
-	worthwhile := 2*c.tombstones.mostlyRemovable >= len(c.ledger.tombstones)
+	worthwhile := 2*c.tombstones.mostlyRemovable >= len(c.ledger.tombstones) && !c.deadlines.tombstonesFailed
 	if c.tombstones.removable > 0 && (worthwhile || c.deadlines.tombstones.isDue(c.deadlines.clock)) {
 		next := c.newCompaction(newest, allClasses)
 		next.onlyTombstones = true

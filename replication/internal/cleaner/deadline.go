@@ -77,6 +77,7 @@ type deadlines struct {
 	timers   map[uint64]*timers // by the index before the segment, which stays when the segment grows
 	// tombstones runs while tombstones can go. full runs while the last compaction has left out topics or segments.
 	tombstones, full timer
+	tombstonesFailed bool  // the last compaction of all topics could not clean every segment
 	abortedTimer     timer // runs while Purged does not rise although the log has aborted batches; it has no deadline
 	failedSince      int64 // when the first of the compactions began that could not clean everything
 	// covered has, for each class, the last compaction of its topics. It is valid for the settings at this index.
@@ -258,7 +259,12 @@ func (d *deadlines) dueClass(segments []segment, due int) int {
 // noteFinished stops the timers that a compaction of these segments has satisfied, and returns the earliest one of each class.
 func (d *deadlines) noteFinished(done *compaction, segments []segment) (stopped [allClasses + 1]timer) {
 	if done.class == allClasses {
-		d.tombstones = timer{}
+		d.tombstonesFailed = done.failedAt != none
+		if d.tombstonesFailed {
+			d.tombstones.due = math.MaxInt64 // the deadline stays, and watchTombstones sets the next attempt
+		} else {
+			d.tombstones = timer{}
+		}
 	}
 	if done.onlyTombstones {
 		return stopped

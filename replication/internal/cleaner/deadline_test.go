@@ -58,18 +58,23 @@ func (d *timed) pass(duration time.Duration) (err error) {
 	for range 12 {
 		d.advance(duration / 12)
 		err = d.c.Run()
-		needs, limits, compacted := d.c.Needs(), d.catalog.Reader().Watermarks(), d.c.Progress().Compacted
-		switch {
-		case d.blocked:
-		case needs.Wanted > 0:
-			d.checkpoint()
-			d.settle()
-			d.grant(d.catalog.Keep()-1, compacted)
-		case !limits.Tombstones.Covers(compacted) || needs.Wake > 0 && needs.Wake <= d.now:
-			d.grant(0, compacted)
-		}
+		d.respond()
 	}
 	return err
+}
+
+// respond appends what a leader would append after the report of the cleaner.
+func (d *timed) respond() {
+	needs, limits, compacted := d.c.Needs(), d.catalog.Reader().Watermarks(), d.c.Progress().Compacted
+	switch {
+	case d.blocked:
+	case needs.Wanted > 0:
+		d.checkpoint()
+		d.settle()
+		d.grant(d.catalog.Keep()-1, compacted)
+	case !limits.Tombstones.Covers(compacted) || needs.Wake > 0 && needs.Wake <= d.now:
+		d.grant(0, compacted)
+	}
 }
 
 func (d *timed) put(partition uint32, key, value string) {

@@ -93,9 +93,16 @@ func (c *compaction) pause() error {
 	if err := c.compactor.runAgain(); err != nil {
 		return err
 	}
-	for id, t := range c.topics { // records may be marked that new settings keep
+	return c.checkOvertaken()
+}
+
+// checkOvertaken returns errOvertaken unless all that the compaction in the background has assumed about its topics is still true.
+func (c *compaction) checkOvertaken() error {
+	for id, t := range c.topics {
 		now, err := c.compactor.catalog.Compaction().Partition(id)
-		if c.overtaken || err != nil || now.Topic != t.began.Topic || now.Policy != t.began.Policy {
+		altered := err != nil || now.Topic != t.began.Topic || now.Policy != t.began.Policy // the new settings may keep marked records
+		setBack := c.repaired || c.compactor.ledger.compacted(id) < t.compacted
+		if altered || setBack {
 			return errOvertaken
 		}
 	}
@@ -117,6 +124,9 @@ func (c *compactor) compactExpensive(segments []segment) error {
 	c.background = done
 	defer func() { c.background = nil }()
 	if err := done.run(segments, topics); err != nil {
+		return err
+	}
+	if err := done.checkOvertaken(); err != nil {
 		return err
 	}
 	for id, t := range done.topics {

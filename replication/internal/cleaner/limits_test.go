@@ -219,6 +219,8 @@ func TestEntryCannotGrow(t *testing.T) {
 		require.Equal(t, 2, n.keys(stays)["b 3"], "the record and its tombstone")
 		require.Len(t, n.keys(stays), 7)
 		require.Equal(t, deleted-1, c.Progress().Compacted.Of(1), "below the cluster's limit, a node refuses requests to copy its log")
+		require.Greater(t, c.Progress().Compacted.Highest(), deleted, "other topics go on")
+		require.Equal(t, []SlowTopic{{"t", Stuck}}, c.Delay().Topics)
 		c = n.smallCleaner(nil) // as on a node that has copied the log
 	}
 

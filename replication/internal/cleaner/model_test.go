@@ -89,6 +89,9 @@ func (m *model) parts(partitions []uint32) (parts []part) {
 		for range 1 + m.rng.IntN(30) {
 			p.records = append(p.records, m.record())
 		}
+		if p.codec == batch.CodecZstd && m.rng.IntN(20) == 0 { // the topic becomes expensive
+			p.records[0].Value = make([]byte, 8*storage.MinSegmentBytes)
+		}
 		parts = append(parts, p)
 	}
 	return parts
@@ -194,6 +197,28 @@ func (m *model) checkCompacted(partition uint32, all, got []appended) {
 			require.Equal(m.t, want, r, "partition %d, %s", partition, key)
 		} else {
 			require.LessOrEqual(m.t, want.index, m.allowed.Of(topic.ID), "tombstone of %s", key)
+		}
+	}
+}
+
+// checkFinishes lets days pass without appends. The cleaner must not have forgotten any overwritten record or tombstone.
+func (m *model) checkFinishes() {
+	d := &timed{node: m.node, c: m.cleaner, disk: m.disk, ex: m.node.o.Executor.(*executor.Manual)}
+	d.c.o.Pace = nil
+	d.c.o.Now = func() time.Duration { return time.Duration(d.ex.Now().UnixNano()) }
+	d.mark(0, 0)
+	require.NoError(m.t, d.pass(6*day))
+	d.rests()
+	m.allowed = m.catalog.Reader().Watermarks().Tombstones
+	m.check()
+	for partition, records := range m.read() {
+		p, _, _ := m.catalog.Reader().Policy(partition)
+		seen := map[string]bool{}
+		for _, r := range records {
+			if p.Compact && r.Key != nil && (r.Value == nil || seen[string(r.Key)]) {
+				m.t.Fatalf("partition %d has a tombstone or an old value of %s", partition, r.Key)
+			}
+			seen[string(r.Key)] = true
 		}
 	}
 }
@@ -342,6 +367,7 @@ func TestModel(t *testing.T) {
 				}
 			}
 			m.check()
+			m.checkFinishes()
 			require.NoError(t, m.log.Close())
 		})
 	}

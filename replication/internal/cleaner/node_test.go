@@ -41,7 +41,7 @@ func (n *node) openUpTo(committed uint64) {
 	var err error
 	n.log, err = storage.Open(n.dir, n.o)
 	require.NoError(n.t, err)
-	n.catalog = catalog.New(1000, catalog.DefaultPolicy)
+	n.catalog = catalog.New(1_000_000, catalog.DefaultPolicy)
 	base, last := n.log.FirstPlace(), n.log.LastPlace().Index
 	n.catalog.Reset(base)
 	for index := base.Index; index < last; {

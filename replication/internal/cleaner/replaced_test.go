@@ -142,3 +142,22 @@ func TestReturnedTombstoneGoes(t *testing.T) {
 	d.rests()
 	require.False(t, d.has(secret))
 }
+
+// After a restart, the catalog does not know a topic yet for which the saved progress has an exception.
+func TestExceptionOfUnknownTopic(t *testing.T) {
+	d := newTimed(t)
+	d.fill(0, 100, 1)
+	d.allow(0)
+	beforeTopic := d.log.LastPlace().Index
+	p := d.change(catalog.Create, "t", 1, compact, setting(catalog.MinCompactionLagMillis, day))[0]
+	d.node.put(p, "k", []byte("v"))
+	tombstone := d.node.put(p, "k", nil)
+	d.allow(0)
+	require.NoError(t, d.c.Run())
+
+	require.NoError(t, d.log.Close())
+	d.openUpTo(beforeTopic)
+	d.restart()
+	require.NoError(t, d.c.Run())
+	require.Less(t, d.c.Progress().Compacted.Of(p), tombstone)
+}

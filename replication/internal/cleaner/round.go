@@ -362,12 +362,16 @@ func (r *round) keepWhole(index uint64, row batch.Row, body []byte, first uint32
 	if err != nil {
 		return err
 	}
+	t := r.topics[p.ID]
 	return r.eachGroup(&b, row.Partition, first, func() {
 		for i := range r.keys {
 			k := &r.keys[i]
 			s := r.table.find(row.Partition, k)
 			if s.index > index || s.index == index && s.record > k.record {
-				r.topics[p.ID].obstruct(obstacle{Stuck, s.index, row.Partition})
+				t.obstruct(obstacle{Stuck, s.index, row.Partition})
+			} else if r.has(k.record) { // a tombstone that could go; it holds back no later record
+				t.left.add(index)
+				t.obstruct(obstacle{Stuck, r.limit + 1, row.Partition})
 			}
 		}
 	})

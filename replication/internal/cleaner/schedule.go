@@ -69,7 +69,7 @@ func (c *Cleaner) request(limit uint64) (err error) {
 		}
 		next.Wanted = max(next.Wanted, last)
 	}
-	if c.deadlines.failedSince != 0 {
+	if c.deadlines.failedSince != 0 || c.deadlines.tombstonesFailed {
 		next.obstacle = errIncomplete
 	}
 	c.mu.Lock()

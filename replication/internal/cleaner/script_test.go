@@ -3,6 +3,7 @@ package cleaner
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"strings"
 	"syscall"
 	"testing"
@@ -30,6 +31,9 @@ func (d *timed) commands() script.Commands {
 		"create":    silent(func(a args) { d.change(catalog.Create, a.Word(0), 1, d.parseSettings(a.Words[1:])...) }),
 		"alter":     silent(func(a args) { d.change(catalog.Alter, a.Word(0), 0, d.parseSettings(a.Words[1:])...) }),
 		"delete":    silent(func(a args) { d.change(catalog.Delete, a.Word(0), 0) }),
+		"import":    silent(func(a args) { d.changeImport(catalog.Create, a) }),
+		"finish":    silent(func(a args) { d.changeImport(catalog.Alter, a) }),
+		"lagging":   silent(d.createLagging),
 		"fill":      silent(func(a args) { d.fill(d.partitionOf(a), int(a.Number(1)), int(a.Number(2))) }), // batches, different keys
 		"put":       silent(func(a args) { d.put(d.partitionOf(a), a.Word(1), a.Word(2)) }),
 		"tombstone": silent(func(a args) { d.put(d.partitionOf(a), a.Word(1), "") }),
@@ -72,17 +76,33 @@ func (d *timed) commands() script.Commands {
 	}
 }
 
+// createLagging creates numbered topics whose only record is too young to be compacted.
+func (d *timed) createLagging(a script.Args) {
+	for i := range a.Number(1) {
+		d.put(d.change(catalog.Create, fmt.Sprint(a.Word(0), i), 1, compact, setting(catalog.MinCompactionLagMillis, 99*day))[0], "k", "v")
+	}
+}
+
+// changeImport begins or finishes an import.
+func (d *timed) changeImport(op catalog.Op, a script.Args) {
+	body, errs := d.catalog.Change([]catalog.Change{{
+		Op: op, Name: a.Word(0), Partitions: 1, Settings: d.parseSettings(a.Words[1:]), Import: true, Source: "kafka", LogEnd: d.log.LastPlace().Offset,
+	}})
+	require.NoError(d.t, errs[0])
+	d.append(storage.KindControl, body)
+}
+
 func (d *timed) partitionOf(a script.Args) uint32 {
 	topic, exists := d.catalog.Reader().Lookup(a.Word(0))
 	require.True(d.t, exists, a.Word(0))
 	return topic.Partitions[0]
 }
 
-// parseSettings parses words such as "segment.ms=1h". "compact" is short for "cleanup.policy=compact".
+// parseSettings parses words such as "segment.ms=1h". "compact" and "delete" are values of cleanup.policy.
 func (d *timed) parseSettings(words []string) (values []catalog.SettingValue) {
 	for _, word := range words {
-		if word == "compact" {
-			values = append(values, compact)
+		if word == "compact" || word == "delete" {
+			values = append(values, valueOf(catalog.CleanupPolicy, word))
 			continue
 		}
 		name, value, _ := strings.Cut(word, "=")

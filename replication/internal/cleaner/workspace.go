@@ -41,6 +41,9 @@ func (w *workspace) tolerate(err error) (failed bool, fatal error) {
 		return true, err
 	}
 	w.o.Logger.Warn("could not clean a part of the log", "err", err)
+	if damage := storage.DamageIn(err); damage != nil && w.o.Damaged != nil {
+		w.o.Damaged(damage)
+	}
 	w.problem = cmp.Or(w.problem, err)
 	return true, nil
 }

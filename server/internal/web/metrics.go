@@ -124,6 +124,7 @@ func (s *state) collectPlain(out chan<- prometheus.Metric) {
 	gauge("zue_log_live_bytes", "Size of the batches that readers can read.", float64(s.LiveBytes))
 	gauge("zue_log_dead_bytes", "Size of removed batches that still take disk space.", float64(s.DeadBytes))
 	gauge("zue_erasure_overdue_seconds", "Time since removed records should have left the files, or 0.", s.Erasure.OverdueSeconds)
+	gauge("zue_compaction_slow_topics", "Topics whose records make compaction expensive or impossible, up to 10.", float64(len(s.Erasure.SlowTopics)))
 	gauge("zue_retention_disputed", "1 if this node leads, and keeps data because no majority has confirmed its retention flags.",
 		truth(s.Erasure.RetentionDisputed))
 	gauge("zue_log_queued_bytes", "Appended bytes that wait for the disk.", float64(s.Log.QueuedBytes))

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -98,6 +99,17 @@ func TestExamineCleaningBesideTransactions(t *testing.T) {
 	require.Contains(t, examine(open, api.ErasureStatus{OverdueSeconds: 10}), "zue-client transaction list")
 	require.Contains(t, examine(open, api.ErasureStatus{TombstoneSeconds: 10}), "zue-client transaction list")
 	require.Contains(t, examine(open, api.ErasureStatus{OverdueSeconds: 30}), "faster disk", "the delay is older than the transaction")
+}
+
+func TestExamineSlowTopics(t *testing.T) {
+	t.Parallel()
+	examine := func(reason string, overdue float64) string {
+		erasure := api.ErasureStatus{OverdueSeconds: overdue, SlowTopics: []api.SlowTopic{{Name: "orders", Reason: reason}}}
+		return fmt.Sprint(fixed(func(sv *survey) { sv.Nodes[1].Status.Erasure = erasure }).Problems())
+	}
+	require.Contains(t, examine(api.SlowStuck, 0), `topic "orders" has a compressed batch`)
+	require.Equal(t, "[]", examine(api.SlowManyKeys, 0))
+	require.Contains(t, examine(api.SlowManyKeys, 10), `topic "orders" is expensive to compact, because its keys`)
 }
 
 // tests/monitoring has the faults that a real server can show quickly.
