@@ -84,7 +84,11 @@ type Message struct {
 	Committed storage.Place
 	Term      uint64
 
-	// These are not sent. See CatchUp and Load.
+	unsent
+}
+
+// unsent has the fields of a message that only its sender uses: see CatchUp and Load.
+type unsent struct {
 	catchUp bool
 	loaded  []storage.Entry // the first entries, with the bodies that placeholders lack
 	topics  *catalog.Reader // of the sender, until Load has set Stored

@@ -158,7 +158,7 @@ func (c *compaction) searched(t *topicWork, segments []segment) uint64 {
 		return 0
 	}
 	i := sort.Search(len(segments), func(i int) bool { return segments[i].Last.Index >= t.removable })
-	if segments[i].Before.Index >= t.removable { // the log begins later
+	if i == len(segments) || segments[i].Before.Index >= t.removable { // the log begins later
 		return t.removable
 	}
 	return min(segments[i].Last.Index, c.failedAt-1)

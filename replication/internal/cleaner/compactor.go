@@ -7,7 +7,6 @@ import (
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/watermark"
-	"github.com/zue-log/zue/storage"
 )
 
 // compactor decides when to compact the log, runs the rounds of each compaction, and enters the results into the ledger.
@@ -81,10 +80,6 @@ func (c *compactor) compact(limit uint64) error {
 	if err != nil {
 		return err
 	}
-	if len(segments) == 0 { // an empty one stands for the removed beginning of the log, whose holds and tombstones must leave the ledger
-		origin := c.log.Origin()
-		segments = []segment{{Segment: storage.Segment{Before: origin, Last: origin}}}
-	}
 	ready, err := c.readyHolds()
 	if err != nil {
 		return err
@@ -102,6 +97,14 @@ func (c *compactor) compact(limit uint64) error {
 		return err
 	}
 	return c.compactExpensive(segments)
+}
+
+// endOf returns the last index of the oldest segments. Even if there are none, the ledger must pass the removed beginning of the log.
+func (c *compactor) endOf(segments []segment) uint64 {
+	if len(segments) == 0 {
+		return c.log.Origin().Index
+	}
+	return segments[len(segments)-1].Last.Index
 }
 
 // readiness describes the holds whose obstacles are gone.
@@ -153,7 +156,7 @@ const retryRuns = 30
 // so, that limit cannot rise. A compaction that removes only tombstones leaves the new records alone. It waits until half of the
 // topics with tombstones can lose most of them. No compaction waits if its timer is due.
 func (c *compactor) due(segments []segment, ready readiness) *compaction {
-	from, newest := c.attempted, segments[len(segments)-1].Last.Index
+	from, newest := c.attempted, c.endOf(segments)
 	for _, id := range ready.topics {
 		from = min(from, c.ledger.compacted(id))
 	}

@@ -120,7 +120,7 @@ func (c *compactor) compactExpensive(segments []segment) error {
 	if len(topics) == 0 || c.background != nil {
 		return nil
 	}
-	done := c.newCompaction(segments[len(segments)-1].Last.Index, allClasses)
+	done := c.newCompaction(c.endOf(segments), allClasses)
 	c.background = done
 	defer func() { c.background = nil }()
 	if err := done.run(segments, topics); err != nil {
