@@ -77,6 +77,8 @@ type KeepFunc func(index uint64, row batch.Row, body []byte) ([]byte, error)
 // after, up to index last, by a single one, which is called a cleaned segment. keep decides about each batch, in the
 // order of the log. Control entries are always removed.
 //
+// Clean makes all committed entries durable before any record goes, because they may be the reason for its removal.
+//
 // The other records keep their offsets. [Log.Read] returns ErrNoRecord for the offset of a removed record, and all
 // methods that return several records skip it. Methods that find entries by their indexes see only those after the
 // newest cleaned segment: see [Log.FirstPlace].
@@ -123,6 +125,9 @@ func (l *Log) clean(after, last uint64, keep KeepFunc) error {
 	defer func() { l.retire(c.held) }()
 	if err = w.fits(0, newest.last); err == nil {
 		err = c.copyAll(old)
+	}
+	if err == nil && l.Metrics().CommittedIndex > l.DurableIndex() {
+		err = l.Sync()
 	}
 	var s *segment
 	if err == nil {

@@ -94,7 +94,7 @@ func (r *rebuilder) restore(ctx context.Context, from, dir string, point rebuild
 		fmt.Fprintf(r.out, "Some records that %s had at this point have expired since, and may be missing.\n", p)
 	}
 	for _, topic := range src.Doubtful {
-		fmt.Fprintf(r.out, "The topic %q has gaps, and may be incomplete. The missing records were aborted, or were removed after the topic was deleted.\n", topic)
+		fmt.Fprintf(r.out, "The topic %q has gaps, and may be incomplete. The missing records were aborted or compacted, or were removed after the topic was deleted.\n", topic)
 	}
 	for _, topic := range src.Importing() {
 		fmt.Fprintf(r.out, "The topic %q is still being imported, and refuses other records. Continue its import, or abort it.\n", topic)

@@ -222,6 +222,9 @@ func (c *compactor) finishTopic(done *compaction, id uint32, segments []segment,
 		if !done.onlyTombstones {
 			c.ledger.advance(id, done.reached())
 		}
+		if h := c.ledger.holds[id]; h != nil && h.reason.expensive() && h.compacted >= h.timedUpTo { // only records from a pause are left
+			h.timer, h.timedUpTo = c.deadlines.keepRunning(timer{}, c.deadlines.clock, t.bound), h.attempted
+		}
 		return
 	}
 	h := cmp.Or(c.ledger.holds[id], &hold{})
@@ -246,8 +249,8 @@ func (c *compactor) publish() error {
 	if err != nil || c.progress.compacted().Covers(compacted) {
 		return err
 	}
-	// The progress is false if a single server loses the entry because of which compaction has skipped a topic.
-	if c.catalog.AppliedSettings() > c.log.DurableIndex() {
+	// The progress is false if a single server loses an entry because of which compaction has skipped records, such as a trim.
+	if c.catalog.Applied() > c.log.DurableIndex() {
 		if err := c.log.Sync(); err != nil {
 			return err
 		}

@@ -166,3 +166,28 @@ func TestExpensiveTopicBecomesCompacted(t *testing.T) {
 	d.rests()
 	require.False(t, d.has(secret))
 }
+
+// A record that arrives during a long compaction does not inherit the deadline of the earlier ones.
+func TestBusyExpensiveTopicIsOnTime(t *testing.T) {
+	d := newTimed(t)
+	bomb, other := d.bomb(), d.change(catalog.Create, "other", 1, compact)[0]
+	d.change(catalog.Alter, "bomb", 0, setting(catalog.MaxCompactionLagMillis, time.Hour))
+	write := func() {
+		d.put(bomb, "k", "v")
+		d.fill(other, 100, 1)
+		d.allow(0)
+	}
+	write()
+	d.inPauses(func(pause int) {
+		if pause == 5 {
+			d.advance(50 * time.Minute)
+			write()
+		}
+	})
+	require.NoError(t, d.c.Run())
+	require.Contains(t, d.c.ledger.holds, bomb)
+	d.advance(15 * time.Minute)
+	require.Zero(t, d.c.Delay().Overdue)
+	d.advance(time.Hour)
+	require.NotZero(t, d.c.Delay().Overdue)
+}
