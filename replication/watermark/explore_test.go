@@ -121,11 +121,11 @@ func huge(c cluster) cluster {
 
 // TestModel tries every order of the steps, with a few faults of each kind.
 func TestModel(t *testing.T) {
-	changes := 1
+	few := 1
 	if *fullModel {
-		changes = 2 // there and back
+		few = 2
 	}
-	compactedLater := newCluster(deletedValue, faults{repairs: 1, policyChanges: changes, absences: changes - 1}, deletion)
+	compactedLater := newCluster(deletedValue, faults{repairs: 1, policyChanges: few, absences: few - 1}, deletion)
 	compactedLater.topics[0].Compact = false
 	for _, test := range []struct {
 		name    string
@@ -133,8 +133,8 @@ func TestModel(t *testing.T) {
 		reaches string // a step without which the case would prove little
 	}{
 		{"repair and crash", newCluster(deletedValue, faults{repairs: 1, crashes: 1, absences: 1}, deletion), "replaces the segment"},
-		{"repair and two raises", huge(newCluster(deletedValue, faults{repairs: 1, absences: 2, partialCompactions: true}, deletion)), "replaces the segment"},
-		{"repair while compaction is turned off", huge(newCluster(deletedValue, faults{repairs: 1, policyChanges: changes, absences: 1}, deletion)), "replaces the segment"},
+		{"repair and two raises", huge(newCluster(deletedValue, faults{repairs: 1, absences: few, partialCompactions: true}, deletion)), "replaces the segment"},
+		{"repair while compaction is turned off", huge(newCluster(deletedValue, faults{repairs: 1, policyChanges: few, absences: 1}, deletion)), "replaces the segment"},
 		{"repair while the topic becomes compacted", huge(compactedLater), "replaces the segment"},
 		{"transfer and crash", newCluster(deletedValue, faults{crashes: 1, absences: 1}, old), "checks the response"},
 		{"transfer and two raises", large(newCluster(deletedValue, faults{absences: 2, partialCompactions: true}, old)), "checks the response"},

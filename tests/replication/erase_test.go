@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -284,9 +283,9 @@ func TestDoctorNamesExpensiveTopic(t *testing.T) {
 	c := startErasing(t, 1, "--max-compaction-lag=1s")
 	all, settings := c.dial(), client.Settings{"cleanup.policy": "compact", "delete.retention.ms": "100"}
 	bomb := topicWith(t, all, "bomb", nil) // it becomes compacted when one compaction can take all its batches
-	b, err := client.EncodeBatch(slices.Repeat([]client.Record{keyed(strings.Repeat("k", 1<<19), "v")}, 18), batch.CodecZstd)
-	require.NoError(t, err)
-	for range 10 {
+	for i := range 10 { // with equal keys, the topic would be cheap after its first compaction
+		b, err := client.EncodeBatch([]client.Record{keyed(strings.Repeat(strconv.Itoa(i), 9<<20), "v")}, batch.CodecZstd)
+		require.NoError(t, err)
 		_, err = bomb.AppendBatch(t.Context(), b)
 		require.NoError(t, err)
 	}
