@@ -283,7 +283,7 @@ func TestDoctorNamesExpensiveTopic(t *testing.T) {
 	c := startErasing(t, 1, "--max-compaction-lag=1s")
 	all, settings := c.dial(), client.Settings{"cleanup.policy": "compact", "delete.retention.ms": "100"}
 	bomb := topicWith(t, all, "bomb", nil) // it becomes compacted when one compaction can take all its batches
-	for i := range 10 { // with equal keys, the topic would be cheap after its first compaction
+	for i := range 10 {                    // with equal keys, the topic would be cheap after its first compaction
 		b, err := client.EncodeBatch([]client.Record{keyed(strings.Repeat(strconv.Itoa(i), 9<<20), "v")}, batch.CodecZstd)
 		require.NoError(t, err)
 		_, err = bomb.AppendBatch(t.Context(), b)
