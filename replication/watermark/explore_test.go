@@ -133,7 +133,7 @@ func TestModel(t *testing.T) {
 		reaches string // a step without which the case would prove little
 	}{
 		{"repair and crash", newCluster(deletedValue, faults{repairs: 1, crashes: 1, absences: 1}, deletion), "replaces the segment"},
-		{"repair and two raises", huge(newCluster(deletedValue, faults{repairs: 1, absences: few, partialCompactions: true}, deletion)), "replaces the segment"},
+		{"repair and two raises", huge(newCluster(deletedValue, faults{repairs: 1, absences: 2, partialCompactions: true}, deletion)), "replaces the segment"},
 		{"repair while compaction is turned off", huge(newCluster(deletedValue, faults{repairs: 1, policyChanges: few, absences: 1}, deletion)), "replaces the segment"},
 		{"repair while the topic becomes compacted", huge(compactedLater), "replaces the segment"},
 		{"transfer and crash", newCluster(deletedValue, faults{crashes: 1, absences: 1}, old), "checks the response"},
@@ -156,7 +156,7 @@ func TestModel(t *testing.T) {
 
 // A node that is behind or outdated cannot help with a repair. That must not happen to a member for which the leader has waited.
 func TestModelMembersStayUseful(t *testing.T) {
-	for s, f := range map[subject]faults{deletedValue: {crashes: 1, policyChanges: 1, partialCompactions: true}, abortedBatch: {crashes: 2, repairs: 1}} {
+	for s, f := range map[subject]faults{deletedValue: {crashes: 2, policyChanges: 1, partialCompactions: true}, abortedBatch: {crashes: 2, repairs: 1}} {
 		result := explore(newCluster(s, f, deletion), func(c *cluster, r *replica) string {
 			if r.node.Behind(c.view(r)) || r.node.Outdated(c.view(r)) {
 				return "the node cannot serve repairs"

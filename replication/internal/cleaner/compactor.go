@@ -55,7 +55,7 @@ func (c *compactor) updateLedger() error {
 	return nil
 }
 
-// resumeTopics enters the topics into the ledger that it does not describe correctly.
+// resumeTopics enters the topics that have become compacted into the ledger, or builds a new ledger with all topics if the old one is invalid.
 func (c *compactor) resumeTopics(topics []watermark.Topic) {
 	progressOf := c.ledger.compacted
 	if c.ledgerIsValid {
@@ -99,7 +99,7 @@ func (c *compactor) compact(limit uint64) error {
 	return c.compactExpensive(segments)
 }
 
-// endOf returns the last index of the oldest segments. Even if there are none, the ledger must pass the removed beginning of the log.
+// endOf returns the last index of the segments. If there are none, it returns the log's origin, so that the ledger passes the removed entries.
 func (c *compactor) endOf(segments []segment) uint64 {
 	if len(segments) == 0 {
 		return c.log.Origin().Index

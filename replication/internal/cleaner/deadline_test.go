@@ -199,7 +199,8 @@ func TestDeadlineSparesOtherTopics(t *testing.T) {
 	p := d.change(catalog.Create, "t", 1, compact, setting(catalog.MaxCompactionLagMillis, time.Minute))[0]
 	d.put(large, "0", "OTHER")
 	d.put(large, "0", "newer")
-	d.overwrite("INTACT", "BROKEN") // reading this segment would fail
+	d.overwrite("INTACT", "BROKEN")
+	d.c.o.Damaged = func(*storage.CorruptionError) { t.Error("the cleaner has read the large topic") }
 	for range 3 {
 		d.put(p, "alice", secret)
 		d.put(p, "alice", "")

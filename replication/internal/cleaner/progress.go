@@ -50,6 +50,9 @@ func (c *Cleaner) Progress() watermark.Progress { return c.progress.snapshot().P
 // Replaced says that entries were replaced by a copy from another node, which may be compacted less. Compacted falls to the ceiling.
 // The zero ceiling has no effect.
 func (c *Cleaner) Replaced(ceiling watermark.Ceiling) {
+	if ceiling == (watermark.Ceiling{}) { // each output of the core comes here, and appends must not wait for the lock
+		return
+	}
 	c.progress.mu.Lock()
 	defer c.progress.mu.Unlock()
 	c.progress.tracker.Replaced(ceiling)
