@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/replication/core"
-	"github.com/zue-log/zue/replication/internal/upload"
 	"github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/replication/upload"
 	"github.com/zue-log/zue/storage/repository"
 )
 

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/cleaner"
 	"github.com/zue-log/zue/replication/core"
-	"github.com/zue-log/zue/replication/internal/cleaner"
 	"github.com/zue-log/zue/storage"
 )
 

@@ -12,10 +12,10 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/cleaner"
 	"github.com/zue-log/zue/replication/core"
-	"github.com/zue-log/zue/replication/internal/cleaner"
-	"github.com/zue-log/zue/replication/internal/upload"
 	"github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/replication/upload"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )

@@ -11,7 +11,7 @@ import (
 	"sort"
 
 	"github.com/zue-log/zue/replication/internal/field"
-	"github.com/zue-log/zue/replication/internal/planted"
+	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/storage/repository"
 )
 

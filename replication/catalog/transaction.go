@@ -6,7 +6,7 @@ import (
 	"math"
 	"slices"
 
-	"github.com/zue-log/zue/replication/internal/planted"
+	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/storage/batch"
 )
 

@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/zue-log/zue/replication/internal/field"
-	"github.com/zue-log/zue/replication/internal/planted"
+	"github.com/zue-log/zue/replication/planted"
 )
 
 // MaxTransactionPartitions is the number of partitions that a transaction may have, so that it fits into one entry of a checkpoint. The

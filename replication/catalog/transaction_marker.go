@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"github.com/zue-log/zue/replication/internal/field"
-	"github.com/zue-log/zue/replication/internal/planted"
+	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/storage/batch"
 )
 

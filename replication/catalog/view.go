@@ -6,7 +6,7 @@ import (
 	"math"
 	"sync"
 
-	"github.com/zue-log/zue/replication/internal/planted"
+	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/storage/batch"
 )
 

@@ -7,7 +7,7 @@ import (
 
 	"go.etcd.io/raft/v3"
 
-	"github.com/zue-log/zue/replication/internal/planted"
+	"github.com/zue-log/zue/replication/planted"
 )
 
 // ErrNoLeader reports that no leader answered a barrier in time.

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zue-log/zue/replication/internal/planted"
+	"github.com/zue-log/zue/replication/planted"
 )
 
 const (

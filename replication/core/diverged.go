@@ -5,7 +5,7 @@ import (
 
 	pb "go.etcd.io/raft/v3/raftpb"
 
-	"github.com/zue-log/zue/replication/internal/planted"
+	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/storage"
 )
 

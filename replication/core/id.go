@@ -3,7 +3,7 @@ package core
 import (
 	"fmt"
 
-	"github.com/zue-log/zue/replication/internal/planted"
+	"github.com/zue-log/zue/replication/planted"
 )
 
 // NodeID is the number of a node in cluster.conf, from 1 to [MaxNodeID].

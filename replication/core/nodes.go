@@ -10,7 +10,7 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 
 	"github.com/zue-log/zue/replication/internal/field"
-	"github.com/zue-log/zue/replication/internal/planted"
+	"github.com/zue-log/zue/replication/planted"
 )
 
 // How the nodes know each other. Each node has the list of all nodes with their addresses in its state, so that it can

@@ -3,7 +3,7 @@ package core
 import (
 	"go.etcd.io/raft/v3"
 
-	"github.com/zue-log/zue/replication/internal/planted"
+	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/replication/watermark"
 )
 

@@ -13,7 +13,7 @@ import (
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/internal/field"
-	"github.com/zue-log/zue/replication/internal/planted"
+	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 )

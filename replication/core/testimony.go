@@ -1,6 +1,6 @@
 package core
 
-import "github.com/zue-log/zue/replication/internal/planted"
+import "github.com/zue-log/zue/replication/planted"
 
 // Testimony is what a node says about its cluster when it connects to the address of a member.
 type Testimony struct {

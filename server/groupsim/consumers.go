@@ -8,11 +8,11 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
-	"github.com/zue-log/zue/replication/sim"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/assignor"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/groups"
+	"github.com/zue-log/zue/server/sim"
 )
 
 // consumerGroup returns the name of a group with the consumer protocol.

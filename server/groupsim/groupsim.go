@@ -7,11 +7,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zue-log/zue/replication/sim"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/txn"
+	"github.com/zue-log/zue/server/sim"
 )
 
 // instance is the id of the static member that each group has.

@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/replication/sim"
+	"github.com/zue-log/zue/server/sim"
 )
 
 func TestMain(m *testing.M) {

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zue-log/zue/replication/sim"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/groups"
+	"github.com/zue-log/zue/server/sim"
 	"github.com/zue-log/zue/storage/batch"
 )
 

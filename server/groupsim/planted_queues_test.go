@@ -6,8 +6,8 @@ import (
 	"bytes"
 	"time"
 
-	"github.com/zue-log/zue/replication/sim"
 	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/server/sim"
 	"github.com/zue-log/zue/storage/batch"
 )
 

@@ -2,7 +2,7 @@
 
 package groupsim
 
-import "github.com/zue-log/zue/replication/sim"
+import "github.com/zue-log/zue/server/sim"
 
 // plantedBug is a deliberate bug, and the way in which the tests must notice it. It has either a profile or a test.
 type plantedBug struct {
@@ -142,7 +142,7 @@ var plantedBugs = []plantedBug{
 	{name: "aborted batches copied", test: "replication/core.TestStateTransferOmitsAbortedBatches", violation: "was transferred"},
 	{name: "object of an old term", test: "replication/core.TestObjectOfFormerLeaderIsRefused", violation: "the object was recorded"},
 	{name: "checkpoint lacks objects in flight", test: "replication/catalog.TestCheckpointBetweenObjects", violation: "expected: .*TieredID"},
-	{name: "tombstone goes while importing", test: "replication/internal/cleaner.TestTombstonesWaitForTheImport", violation: "while importing"},
+	{name: "tombstone goes while importing", test: "replication/cleaner.TestTombstonesWaitForTheImport", violation: "while importing"},
 	{name: "load without barrier", test: "replication/statelog.TestChangesPipeline", violation: "before the log is drained"},
 	{name: "same producer ids", test: "replication/rebuild.TestReplace", violation: "a producer id is issued again"},
 	{name: "later records ignored", test: "replication/rebuild.TestUntilBeforeCompaction", violation: "An error is expected"},

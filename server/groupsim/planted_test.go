@@ -16,7 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/replication/sim"
+	"github.com/zue-log/zue/server/sim"
 )
 
 const (

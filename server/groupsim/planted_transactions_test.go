@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
-	"github.com/zue-log/zue/replication/sim"
 	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/server/sim"
 )
 
 // faultyTransactions plants the bugs of package txn, which cannot import package planted.

@@ -5,10 +5,10 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/zue-log/zue/replication/sim"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/share"
+	"github.com/zue-log/zue/server/sim"
 )
 
 // shareGroup returns the name of a share group.

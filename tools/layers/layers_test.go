@@ -154,7 +154,7 @@ func TestNumberOfMethods(t *testing.T) {
 		name, _, _ := strings.Cut(strings.TrimPrefix(types.ExprString(e), "*"), "[")
 		return name
 	}
-	for _, dir := range []string{"replication/catalog", "replication/internal/cleaner", "replication/watermark"} {
+	for _, dir := range []string{"replication/catalog", "replication/cleaner", "replication/watermark"} {
 		own, embedded := map[string]int{}, map[string][]string{}
 		eachFile(t, dir, func(_ string, f *ast.File, _ func(ast.Node) token.Position) {
 			for n := range ast.Preorder(f) {

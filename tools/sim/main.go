@@ -1,4 +1,4 @@
-// Command sim runs simulated clusters and checks that they keep their promises. See package replication/sim.
+// Command sim runs simulated clusters and checks that they keep their promises. See package server/sim.
 //
 //	sim --seeds 20000            run 20,000 seeds on all processors
 //	sim --seed 4711 --verbose    repeat one seed and print each event
@@ -27,8 +27,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/zue-log/zue/internal/program"
-	"github.com/zue-log/zue/replication/sim"
 	"github.com/zue-log/zue/server/groupsim"
+	"github.com/zue-log/zue/server/sim"
 )
 
 func main() {

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
-	"github.com/zue-log/zue/replication/internal/upload"
+	"github.com/zue-log/zue/replication/upload"
 	"github.com/zue-log/zue/storage/repository"
 )
 

@@ -5,8 +5,8 @@ import (
 	"math"
 
 	"github.com/zue-log/zue/replication/catalog"
-	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )

@@ -13,8 +13,8 @@ import (
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
-	"github.com/zue-log/zue/replication/internal/upload"
 	readpath "github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/replication/upload"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/repository"

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zue-log/zue/replication/internal/upload"
+	"github.com/zue-log/zue/replication/upload"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/inspect"

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
-	"github.com/zue-log/zue/replication/internal/planted"
+	"github.com/zue-log/zue/replication/planted"
 )
 
 // tombstoneRange has the entries in which a topic may have tombstones, as far as compaction has read it. It is zero if there are none.

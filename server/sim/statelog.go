@@ -8,8 +8,8 @@ import (
 
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/history"
-	"github.com/zue-log/zue/replication/internal/planted"
 	readpath "github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"

@@ -8,7 +8,7 @@ import (
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
-	"github.com/zue-log/zue/replication/internal/planted"
+	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/repository"
 )
