@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/gather"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/vfs"
 )
@@ -42,7 +43,7 @@ func TestServerGrowsUnderLoad(t *testing.T) {
 				if i == 0 {
 					done <- one.Append(context.Background(), newAppend([]byte("value")))
 				} else {
-					one.AppendRecords(0, []storage.Record{{Value: []byte("value")}}, NextWhenDone, func(_ uint64, _ core.NodeID, err error) { done <- err })
+					one.AppendRecords(0, []storage.Record{{Value: []byte("value")}}, gather.NextWhenDone, func(_ uint64, _ core.NodeID, err error) { done <- err })
 				}
 				if err := <-done; err != nil {
 					t.Errorf("after %d appends: %v", appended.Load(), err)

@@ -14,6 +14,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/cleaner"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/gather"
 	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/replication/upload"
 	"github.com/zue-log/zue/storage"
@@ -125,13 +126,13 @@ type Node struct {
 	retentionDisputed atomic.Bool // the last result of noteDisputes
 
 	damage   atomic.Int64  // see Damage
-	inFlight atomic.Int64  // number of entries and batches that are not complete
 	term     atomic.Uint64 // see Term
 	refusals atomic.Pointer[refusals]
 
-	mu        sync.Mutex
-	gathering gathering
-	err       error // why the node has stopped
+	mu         sync.Mutex
+	queue      gather.Queue
+	queueTimer *time.Timer // fires when the open entry is due
+	err        error       // why the node has stopped
 
 	// coreLock is the lock of the core and of the following fields. A goroutine that has put a token into it holds the
 	// lock.
@@ -193,9 +194,9 @@ func Start(o Options) (*Node, error) {
 		feeds: map[core.NodeID]*feed{}, limiter: limiter{rate: o.CatchUpRate},
 	}
 	n.refusals.Store(new(refusals))
-	n.gathering.unsynced = o.Core.Unsynced
-	n.gathering.solo = c.Solo()
-	n.gathering.timer = time.NewTimer(0)
+	n.queue.Unsynced = o.Core.Unsynced
+	n.queue.Solo = c.Solo()
+	n.queueTimer = time.NewTimer(0)
 	ctx, endTasks := context.WithCancel(context.Background())
 	n.feedContext = ctx
 	n.cleaner = n.newCleaner(ctx)
@@ -243,7 +244,7 @@ func (n *Node) run(endTasks func()) {
 	ticks := time.NewTicker(n.opts.Tick)
 	defer ticks.Stop()
 	defer n.delayed.timer.Stop()
-	defer n.gathering.timer.Stop()
+	defer n.queueTimer.Stop()
 	stop := n.stop
 	for event := func() {}; ; event = func() {} {
 		var more <-chan struct{} // nil blocks
@@ -257,7 +258,7 @@ func (n *Node) run(endTasks func()) {
 			event = func() { n.finishRepair(n.core, r) }
 		case <-n.delayed.timer.C:
 			event = n.sendDelayed
-		case <-n.gathering.timer.C: // the open entry may be due
+		case <-n.queueTimer.C: // the open entry may be due
 		case <-ticks.C:
 			event = func() {
 				n.checkDisk()
@@ -298,7 +299,7 @@ const (
 // runCore runs the core for new input, unless it is already running. In that case, the goroutine that runs it takes the
 // input, or wakes run. Without runCore, each message, write and append would cost two goroutine switches.
 func (n *Node) runCore() {
-	if n.inFlight.Load() > maxDirect {
+	if n.queue.Incomplete() > maxDirect {
 		n.wakeRun()
 		return
 	}
@@ -340,8 +341,7 @@ func (n *Node) hasWork() bool {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	g := &n.gathering
-	return len(g.sealed) > 0 || g.open != nil && g.due(time.Now())
+	return n.queue.Ready(time.Now())
 }
 
 // round passes all available input to the core, and then handles its output. So inputs that arrive together share a
@@ -388,7 +388,7 @@ func (n *Node) takeInputs(c *core.Core) {
 func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 	out := c.Ready()
 	n.logConflicts(&out)
-	for n.gathering.solo && (n.gathering.unsynced || !streams) && n.writer.unfinished == 0 && len(out.Writes) > 0 {
+	for n.queue.Solo && (n.queue.Unsynced || !streams) && n.writer.unfinished == 0 && len(out.Writes) > 0 {
 		for _, w := range out.Writes {
 			if c.Err() == nil {
 				n.limiter.appended.Add(int64(w.Bytes()))
@@ -429,7 +429,7 @@ func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 	} else {
 		n.term.Store(0)
 	}
-	if !n.closing && !n.gathering.solo { // a solo node always leads
+	if !n.closing && !n.queue.Solo { // a solo node always leads
 		n.updateStatus(status)
 	}
 	return out
@@ -449,9 +449,9 @@ func (n *Node) RefusalOfRecords() error { return n.refusals.Load().records }
 
 // updateSolo records whether the node leads without raft.
 func (n *Node) updateSolo(solo bool) {
-	if n.gathering.solo != solo { // only the holder of coreLock changes it
+	if n.queue.Solo != solo { // only the holder of coreLock changes it
 		n.mu.Lock()
-		n.gathering.solo = solo
+		n.queue.Solo = solo
 		n.mu.Unlock()
 	}
 }

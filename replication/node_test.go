@@ -19,6 +19,7 @@ import (
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/gather"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/vfs"
@@ -176,7 +177,7 @@ func TestClusterKeepsAcknowledgedRecords(t *testing.T) {
 					value := fmt.Sprintf("%s/%d/%d", name, w, i)
 					if i%4 > 0 {
 						done := make(chan error, 1)
-						led.AppendRecords(0, []storage.Record{{Value: []byte(value)}}, NextWhenDone, func(offset uint64, _ core.NodeID, err error) {
+						led.AppendRecords(0, []storage.Record{{Value: []byte(value)}}, gather.NextWhenDone, func(offset uint64, _ core.NodeID, err error) {
 							if err == nil {
 								add(offset, value)
 							}
@@ -251,7 +252,7 @@ func TestStopCompletesPendingAppends(t *testing.T) {
 		require.True(t, errors.Is(err, core.ErrStopped) || errors.Is(err, core.ErrNotLeader) || errors.Is(err, core.ErrInsufficientISR) || errors.Is(err, core.ErrQuorumFailed), "%v", err)
 	}
 	require.ErrorIs(t, node.Err(), ErrStopped)
-	node.AppendRecords(0, []storage.Record{{}}, NextUnknown, func(_ uint64, _ core.NodeID, err error) { answers <- err })
+	node.AppendRecords(0, []storage.Record{{}}, gather.NextUnknown, func(_ uint64, _ core.NodeID, err error) { answers <- err })
 	require.ErrorIs(t, <-answers, core.ErrNotLeader)
 	_, err := node.Status(t.Context())
 	require.ErrorIs(t, err, ErrStopped)
@@ -331,7 +332,7 @@ func TestLongRecordsExceedOneEntry(t *testing.T) {
 	release := n.holdCore()
 	answers := make(chan error, 3)
 	for _, size := range []int{3 << 20, 9 << 20, 11 << 20} {
-		n.AppendRecords(0, []storage.Record{{Value: make([]byte, size)}}, NextUnknown, func(_ uint64, _ core.NodeID, err error) { answers <- err })
+		n.AppendRecords(0, []storage.Record{{Value: make([]byte, size)}}, gather.NextUnknown, func(_ uint64, _ core.NodeID, err error) { answers <- err })
 	}
 	release()
 	refused := 0
@@ -458,9 +459,9 @@ func TestTooLargeRecordsFailAlone(t *testing.T) {
 	n := startSolo(t)
 	release := n.holdCore()
 	small, large := make(chan error, 1), make(chan error, 1)
-	n.AppendRecords(0, []storage.Record{{Value: []byte("v")}}, NextAtOnce, func(_ uint64, _ core.NodeID, err error) { small <- err })
+	n.AppendRecords(0, []storage.Record{{Value: []byte("v")}}, gather.NextAtOnce, func(_ uint64, _ core.NodeID, err error) { small <- err })
 	headers := []batch.RecordHeader{{Key: []byte("h"), Value: make([]byte, storage.MaxEntryBytes)}}
-	n.AppendRecords(0, []storage.Record{{Headers: headers}}, NextUnknown, func(_ uint64, _ core.NodeID, err error) { large <- err })
+	n.AppendRecords(0, []storage.Record{{Headers: headers}}, gather.NextUnknown, func(_ uint64, _ core.NodeID, err error) { large <- err })
 	release()
 	require.NoError(t, <-small)
 	require.ErrorIs(t, <-large, storage.ErrTooLarge)
@@ -487,7 +488,7 @@ func TestLeastMemory(t *testing.T) {
 	for _, size := range []int{MaxInFlightBytes(MinMemoryBytes) - 1000, batch.MaxRecordBytes, 1} {
 		answer := make(chan error, 1)
 		answers = append(answers, answer)
-		n.AppendRecords(0, []storage.Record{{Value: make([]byte, size)}}, NextUnknown, func(_ uint64, _ core.NodeID, err error) { answer <- err })
+		n.AppendRecords(0, []storage.Record{{Value: make([]byte, size)}}, gather.NextUnknown, func(_ uint64, _ core.NodeID, err error) { answer <- err })
 	}
 	n.enterTerm(0) // seals the last entry, so that the core gets all three in one round
 	release()

@@ -10,6 +10,7 @@ import (
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/gather"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/vfs"
@@ -32,10 +33,10 @@ func together(t *testing.T, n *Node, calls ...any) (offsets []uint64) {
 	n.coreLock <- struct{}{}
 	for _, call := range calls {
 		if a, ok := call.(*core.Append); ok {
-			n.AppendShared(a, NextWhenDone, func(*core.Append) { done.Done() })
+			n.AppendShared(a, gather.NextWhenDone, func(*core.Append) { done.Done() })
 			continue
 		}
-		n.AppendRecords(uint32(call.(int)), []storage.Record{{}}, NextWhenDone, func(first uint64, _ core.NodeID, err error) {
+		n.AppendRecords(uint32(call.(int)), []storage.Record{{}}, gather.NextWhenDone, func(first uint64, _ core.NodeID, err error) {
 			if err != nil {
 				t.Error(err)
 			}

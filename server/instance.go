@@ -21,6 +21,7 @@ import (
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/rebuild"
+	"github.com/zue-log/zue/replication/scheduler"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/cluster"
@@ -223,7 +224,8 @@ func (in *instance) serve() {
 	}
 	in.settingUp.Store(!o.Setup.empty())
 	parts := broker.Options{
-		Log: in.log, Dir: o.Dir, Sync: o.Storage.Sync, Node: in.node, Cluster: in.cluster, Keys: m.keys, Users: in.users, Limits: limit.New(o.Server.plan()),
+		Scheduler: scheduler.Goroutines{},
+		Log:       in.log, Dir: o.Dir, Sync: o.Storage.Sync, Node: in.node, Cluster: in.cluster, Keys: m.keys, Users: in.users, Limits: limit.New(o.Server.plan()),
 		SettingUp: in.settingUp.Load,
 		Describe:  in.describe, DiskTight: in.node.DiskTight, ScrubInterval: o.Server.ScrubInterval, ScrubRate: o.Server.ScrubRate, Logger: m.logger,
 	}
@@ -231,7 +233,7 @@ func (in *instance) serve() {
 		o.test.tune(&parts)
 	}
 	in.broker = broker.New(parts)
-	in.groups = coordinator.New(in.broker, in.node, coordinator.Options{
+	in.groups = coordinator.New(in.broker, coordinator.Options{
 		OffsetsRetention: o.Server.OffsetsRetention, TransactionalIDRetention: o.Server.TransactionalIDRetention,
 		MaxTransactionTimeout: o.Server.MaxTransactionTimeout,
 	})

@@ -9,7 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/partition"
@@ -20,7 +19,7 @@ import (
 // Follower applies the committed records of a compacted topic on any node. It reads when it is asked to, so it can miss
 // records that compaction has replaced, and tombstones: its state must not delete keys. Its methods may be called concurrently.
 type Follower struct {
-	node  *replication.Node
+	node  Replica
 	topic string
 	apply func(*storage.Record) error
 
@@ -32,7 +31,7 @@ type Follower struct {
 
 // NewFollower returns a follower of a topic, which need not exist, and must never be deleted. apply gets the records in
 // order, one at a time. A record is valid only during the call.
-func NewFollower(node *replication.Node, topic string, apply func(*storage.Record) error) *Follower {
+func NewFollower(node Replica, topic string, apply func(*storage.Record) error) *Follower {
 	return &Follower{node: node, topic: topic, apply: apply}
 }
 
@@ -109,7 +108,7 @@ func Creation(topic string) catalog.Change {
 }
 
 // createTopic creates a compacted topic unless it exists, and returns the number of its only partition.
-func createTopic(ctx context.Context, node *replication.Node, name string) (uint32, error) {
+func createTopic(ctx context.Context, node Replica, name string) (uint32, error) {
 	if t, exists := node.Catalog().Lookup(name); exists {
 		return t.Partitions[0], nil
 	}

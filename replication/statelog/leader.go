@@ -73,6 +73,9 @@ func (c *Change) Entry(partition uint32, end uint64, now int64) *core.Append {
 		rows, bodies = append(rows, core.Batch{Partition: b.Partition, Checksum: b.Checksum}), append(bodies, b.Body)
 	}
 	a := core.NewAppend(rows, bodies...)
+	if planted.Bug("batches without their change") {
+		a.Independent = true
+	}
 	return &a
 }
 
@@ -84,7 +87,7 @@ func (c *Change) Complete(a *core.Append) error {
 	return cmp.Or(a.Err, a.Batches[0].Err)
 }
 
-// Node is what a [Leader] needs of a node, which may be simulated. No method blocks. Only Append may call done before it returns.
+// Node is what a [Leader] needs of a node. No method blocks. Only Append may call done before it returns.
 type Node interface {
 	// Now returns the time of a monotonic clock.
 	Now() time.Time

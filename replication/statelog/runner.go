@@ -8,8 +8,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/gather"
+	"github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/replication/scheduler"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -20,6 +23,21 @@ const (
 	// maxInFlight is the bytes of a runner's appends in flight at which further changes wait.
 	maxInFlight = 1 << 20
 )
+
+// Replica is a replication.Replica, which documents the methods, or a simulated node.
+type Replica interface {
+	Term() uint64
+	Refusal() error
+	Catalog() *catalog.Reader
+	Partitions() partition.Reader
+	Damaged(*storage.CorruptionError)
+	Barrier(context.Context) (end uint64, err error)
+	Drain(context.Context) error
+	ChangeTopics(context.Context, []catalog.Change) (refused []error, err error)
+	Append(context.Context, *core.Append) error
+	AppendAt(term uint64, a *core.Append, done func(*core.Append))
+	AppendRecordsAt(term uint64, r gather.Records, next gather.Next, done gather.Done)
+}
 
 // Runner runs a machine on a node, and loads it when a caller needs it. Its methods may be called concurrently. They call
 // their functions on the caller's goroutine. Their errors come from these functions, from the context, or
@@ -32,10 +50,10 @@ type Runner[M Machine] struct {
 
 // StartRunner starts a runner for a topic, which the first write creates, and which nothing else may change. The topic must be
 // one of [core.Config.ReservedTopics]. Ticks, loads and barriers end with ctx. The caller must call Wait.
-func StartRunner[M Machine](ctx context.Context, node *replication.Node, topic string, newMachine func() M, logger *slog.Logger) *Runner[M] {
-	n := &topicNode{Node: node, ctx: ctx, topic: topic, logger: logger, freed: make(chan struct{}, 1)}
+func StartRunner[M Machine](ctx context.Context, node Replica, s scheduler.Scheduler, topic string, newMachine func() M, logger *slog.Logger) *Runner[M] {
+	n := &topicNode{Replica: node, Scheduler: s, ctx: ctx, topic: topic, logger: logger, freed: make(chan struct{}, 1)}
 	r := &Runner[M]{leader: NewLeader(n, newMachine), node: n}
-	n.tasks.Go(r.tick)
+	n.Go(&n.tasks, r.tick)
 	return r
 }
 
@@ -43,28 +61,26 @@ func StartRunner[M Machine](ctx context.Context, node *replication.Node, topic s
 func (r *Runner[M]) Wait() { r.node.tasks.Wait() }
 
 func (r *Runner[M]) tick() {
-	for {
-		select {
-		case <-time.After(TickInterval):
-			_ = r.admit(M.Tick, nil) // the next tick tries again
-		case <-r.node.ctx.Done():
-			return
-		}
+	for r.node.Sleep(r.node.ctx, TickInterval) == nil {
+		_ = r.admit(M.Tick, nil) // the next tick tries again
 	}
 }
 
 // Load returns when the machine is loaded.
 func (r *Runner[M]) Load(ctx context.Context) error {
-	if r.Peek(func(M, time.Time) error { return nil }) == nil {
+	if r.leader.Peek(func(M, time.Time) error { return nil }) == nil {
 		return nil
 	}
 	done := make(result, 1)
 	r.leader.Load(done.set)
-	return done.wait(ctx)
+	return r.node.Await(ctx, done)
 }
 
 // Peek is [Leader.Peek]. It does not load the machine.
-func (r *Runner[M]) Peek(look func(m M, now time.Time) error) error { return r.leader.Peek(look) }
+func (r *Runner[M]) Peek(look func(m M, now time.Time) error) error {
+	r.node.Yield()
+	return r.leader.Peek(look)
+}
 
 // Read calls look, which must not change durable state. It returns when the state that look has seen is committed and was the newest.
 func (r *Runner[M]) Read(ctx context.Context, look func(m M, now time.Time) error) error {
@@ -73,10 +89,11 @@ func (r *Runner[M]) Read(ctx context.Context, look func(m M, now time.Time) erro
 	}
 	var refused error
 	done := make(result, 1)
+	r.node.Yield()
 	if err := r.leader.Read(func(m M, now time.Time) { refused = look(m, now) }, done.set); err != nil {
 		return err
 	}
-	return cmp.Or(done.wait(ctx), refused)
+	return cmp.Or(r.node.Await(ctx, done), refused)
 }
 
 // Write calls decide, and returns when its change and the state that it has seen are committed.
@@ -100,7 +117,7 @@ func (r *Runner[M]) write(ctx context.Context, ignored error, decide func(m M, n
 	if err != nil {
 		return err
 	}
-	return cmp.Or(done.wait(ctx), refused)
+	return cmp.Or(r.node.Await(ctx, done), refused)
 }
 
 // Begin is like Write, but does not wait for the change. If it returns an error, it has not called decide.
@@ -112,7 +129,7 @@ func (r *Runner[M]) begin(ctx context.Context, ignored error, decide func(m M, n
 	if err := r.Load(ctx); err != nil {
 		return err
 	}
-	if _, err := createTopic(ctx, r.node.Node, r.node.topic); err != nil {
+	if _, err := createTopic(ctx, r.node.Replica, r.node.topic); err != nil {
 		return err
 	}
 	return r.admit(decide, ignored)
@@ -120,6 +137,7 @@ func (r *Runner[M]) begin(ctx context.Context, ignored error, decide func(m M, n
 
 // admit makes a change when few bytes are in flight.
 func (r *Runner[M]) admit(decide func(m M, now time.Time) Change, ignored error) error {
+	r.node.Yield()
 	r.admitting.Lock()
 	defer r.admitting.Unlock()
 	for r.node.inFlight.Load() >= maxInFlight {
@@ -133,18 +151,10 @@ type result chan error
 
 func (r result) set(err error) { r <- err }
 
-func (r result) wait(ctx context.Context) error {
-	select {
-	case err := <-r:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
-// topicNode implements [Node] for a topic of a real node.
+// topicNode implements [Node] for a topic of a [Replica].
 type topicNode struct {
-	*replication.Node
+	Replica
+	scheduler.Scheduler
 	ctx      context.Context
 	topic    string
 	logger   *slog.Logger
@@ -153,20 +163,18 @@ type topicNode struct {
 	freed    chan struct{} // has a token when an append has ended
 }
 
-func (n *topicNode) Now() time.Time { return time.Now() }
-
 func (n *topicNode) Barrier(done func(error)) {
-	n.tasks.Go(func() {
-		_, err := n.Node.Barrier(n.ctx)
+	n.Go(&n.tasks, func() {
+		_, err := n.Replica.Barrier(n.ctx)
 		done(err)
 	})
 }
 
-func (n *topicNode) Drain(done func(error)) { n.tasks.Go(func() { done(n.Node.Drain(n.ctx)) }) }
+func (n *topicNode) Drain(done func(error)) { n.Go(&n.tasks, func() { done(n.Replica.Drain(n.ctx)) }) }
 
 func (n *topicNode) Read(apply func(*storage.Record) error, done func(end uint64, err error)) {
-	n.tasks.Go(func() {
-		version, err := NewFollower(n.Node, n.topic, apply).CatchUp(n.ctx)
+	n.Go(&n.tasks, func() {
+		version, err := NewFollower(n.Replica, n.topic, apply).CatchUp(n.ctx)
 		if err != nil {
 			n.logger.Warn("cannot load the state in a topic", "topic", n.topic, "err", err)
 		}
@@ -180,9 +188,9 @@ func (n *topicNode) Append(term, end uint64, c Change, done func(error)) {
 		done(core.ErrNotLeader)
 		return
 	}
-	size, next := int64(batch.Size(c.Records, 0)+batch.Size(c.Control, 0)), replication.NextWhenDone
+	size, next := int64(batch.Size(c.Records, 0)+batch.Size(c.Control, 0)), gather.NextWhenDone
 	if c.Followed {
-		next = replication.NextAtOnce
+		next = gather.NextAtOnce
 	}
 	n.inFlight.Add(size)
 	finish := func(_ uint64, _ core.NodeID, err error) {
@@ -194,8 +202,8 @@ func (n *topicNode) Append(term, end uint64, c Change, done func(error)) {
 		done(err)
 	}
 	if len(c.Batches) > 0 {
-		n.AppendAt(term, c.Entry(t.Partitions[0], end, time.Now().UnixMilli()), func(a *core.Append) { finish(0, 0, c.Complete(a)) })
+		n.AppendAt(term, c.Entry(t.Partitions[0], end, n.Now().UnixMilli()), func(a *core.Append) { finish(0, 0, c.Complete(a)) })
 		return
 	}
-	n.AppendRecordsAt(term, replication.Records{Partition: t.Partitions[0], End: end, Ordinary: c.Records, Control: c.Control}, next, finish)
+	n.AppendRecordsAt(term, gather.Records{Partition: t.Partitions[0], End: end, Ordinary: c.Records, Control: c.Control}, next, finish)
 }

@@ -35,9 +35,6 @@ type bucketService struct {
 	*prefix   // of the present cluster
 	downUntil time.Duration
 	pending   int // requests that may still take effect
-	tasks     []*task
-	running   *task
-	spawned   int
 }
 
 // prefix is the repository of one cluster, and what the simulator knows about it.
@@ -122,7 +119,7 @@ func (w *world) newPrefix() {
 	}
 	rng := w.stream("intruders")
 	if rng.chance(3) {
-		b.spawn(nil, rng.between(0, 6*time.Second), (*task).intrude)
+		b.spawn(nil, rng.between(0, 6*time.Second), (*bucketTask).intrude)
 	}
 }
 
@@ -152,7 +149,7 @@ func (b *bucketService) checkObject(key string, data []byte) {
 		b.violated("%s is sent with damage: %v", key, err)
 	}
 	p, known := b.places[s.Last.Index]
-	if known && p != s.Last || s.Last.Index > b.lastCommitted && b.running.node.modelled() {
+	if known && p != s.Last || s.Last.Index > b.lastCommitted && b.runningTask().node.modelled() {
 		b.violated("%s ends at %+v, which is not committed", key, s.Last)
 	}
 }

@@ -28,7 +28,7 @@ type checker struct {
 	// entries are the committed entries, if there will be a disaster.
 	entries []storage.Entry
 	// groupOffsets are the highest offsets that were acknowledged or fetched. A disaster may lose them.
-	groupOffsets [groups]uint64
+	groupOffsets [classicGroupCount]uint64
 	// jobs has the records of share groups that are done.
 	jobs map[job]jobState
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/gather"
 	"github.com/zue-log/zue/replication/history"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
@@ -130,14 +131,17 @@ func (c *client) submit(a *core.Append, succeeded func()) {
 
 // request is an append of batches to different partitions.
 type request struct {
-	batches     []requestBatch
-	idempotent  bool // sent by an idempotent producer, with retries
-	independent bool // batches of unknown partitions are left out
+	batches       []requestBatch
+	idempotent    bool // sent by an idempotent producer, with retries
+	independent   bool // batches of unknown partitions are left out
+	singleRecords bool // the node builds the only batch, perhaps together with the records of other clients
+	keyed         bool // each record has a key, as the broker requires for compacted topics
 }
 
 type requestBatch struct {
 	partition   *partition
 	values      []string
+	records     []batch.Record
 	body        []byte
 	conditional bool
 	end         uint64 // at which the partition must end
@@ -164,7 +168,7 @@ func (c *client) add(r *request, p *partition) {
 		b.values = append(b.values, value)
 		c.world.sent[value] = c.now
 		records[i].Value = []byte(value)
-		if c.rng.IntN(8) > 0 {
+		if r.keyed || c.rng.IntN(8) > 0 {
 			records[i].Key = fmt.Appendf(nil, "key %d", c.rng.IntN(1+c.rng.IntN(40))) // some are common, some rare
 			if c.rng.IntN(4) == 0 {
 				records[i].Value, records[i].Headers = nil, []batch.RecordHeader{{Key: []byte("name"), Value: []byte(value)}}
@@ -172,6 +176,13 @@ func (c *client) add(r *request, p *partition) {
 		}
 	}
 	b.body = batch.Append(nil, records, 1+c.now.Milliseconds())
+	b.records = records
+	if c.plan.codec != batch.CodecNone && c.rng.IntN(2) == 0 { // the other batches fill the segments
+		var err error
+		if b.body, err = batch.Compress(nil, b.body, c.plan.codec); err != nil {
+			c.violated("%v", err)
+		}
+	}
 	b.op = c.recordCall(p, history.Append, b.values)
 	r.batches = append(r.batches, b)
 }
@@ -198,6 +209,7 @@ func (c *client) append(conditional bool) {
 	if r.independent && c.rng.IntN(2) == 0 {
 		c.add(r, &partition{number: math.MaxUint32, dropping: true}) // it never exists
 	}
+	r.singleRecords = !conditional && len(r.batches) == 1 && c.rng.IntN(2) == 0
 	c.tryAppend(r, r.recordFailure, c.done)
 }
 
@@ -216,7 +228,7 @@ func (c *client) tryAppend(r *request, failed func(error), after func()) {
 		}
 		a := core.NewAppend(batches, bodies...)
 		a.Independent = r.independent
-		a.Tag = func(a *core.Append) {
+		respond := func(a *core.Append) {
 			answer(func() {
 				if a.Err != nil {
 					c.followLeader(a)
@@ -231,7 +243,16 @@ func (c *client) tryAppend(r *request, failed func(error), after func()) {
 				c.done()
 			})
 		}
-		n.appendShared(&a)
+		next := pick(c.rng, gather.NextUnknown, gather.NextWhenDone, gather.NextAtOnce)
+		if !r.singleRecords {
+			n.appendShared(&a, next, respond)
+			return
+		}
+		records := gather.Records{Partition: batches[0].Partition, End: gather.AnyEnd, Ordinary: r.batches[0].records}
+		n.appendRecordsAt(gather.AnyTerm, records, next, func(first uint64, leader core.NodeID, err error) {
+			a.Batches[0].First, a.Leader, a.Err, a.Index = first, leader, err, n.answering
+			respond(&a)
+		})
 	}, func() {
 		failed(errNoResponse)
 		after()
@@ -315,7 +336,7 @@ func (c *client) idempotent() {
 		}, c.done)
 		return
 	}
-	r := &request{idempotent: true, independent: c.rng.IntN(2) == 0 || c.shares()}
+	r := &request{idempotent: true, independent: c.rng.IntN(2) == 0 || c.plan.sharedEntries}
 	c.addNext(r)
 	c.retry(r)
 }

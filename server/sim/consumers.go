@@ -1,39 +1,22 @@
 package sim
 
 import (
+	"cmp"
+	"strconv"
+	"strings"
 	"time"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
-	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/coordinator"
+	"github.com/zue-log/zue/server/internal/groups"
 )
 
 // This file checks that the committed offset of a consumer group never goes back.
 
-const groups = 8
-
-// Groups is a machine of consumer groups. Each classic group has one member and one offset. Package server/groupsim plugs
-// in the server's machine, which this module cannot import.
-type Groups interface {
-	statelog.Machine
-	Transactions
-	Assignments
-	Queues
-	// Join replaces the member of a group with a new one.
-	Join(now time.Time, group int, answer func(Member, error)) statelog.Change
-	// Sync completes a join.
-	Sync(now time.Time, m Member, answer func(error)) statelog.Change
-	// Commit commits an offset, with metadata of the given length.
-	Commit(now time.Time, m Member, offset uint64, metadata int) (statelog.Change, error)
-	// Offset returns the offset of a group; 0: it has none.
-	Offset(group int) uint64
-}
-
-// Member is a member of [Groups].
-type Member struct {
-	Group      int
-	ID         string
-	Generation int32
-}
+// classicGroupCount is the number of classic groups. Each has one static member, and an offset in the default topic.
+const classicGroupCount = 8
 
 func (w *world) startConsumers() {
 	if w.plan.groups == noGroups {
@@ -41,7 +24,7 @@ func (w *world) startConsumers() {
 	}
 	w.every("frozen leaders", w.plan.freezes, w.freezeLeader)
 	if w.plan.groups == classicGroups {
-		w.every("offset fetches", 200*time.Millisecond, func(rng *stream) { w.atEachLeader(rng, (*client).fetchOffsets) })
+		w.every("offset fetches", 100*time.Millisecond, func(rng *stream) { w.atEachLeader(rng, (*client).fetchOffset) })
 		w.every("consumers", 400*time.Millisecond, func(rng *stream) { w.atEachLeader(rng, (*client).consume) })
 	}
 }
@@ -52,7 +35,7 @@ func (w *world) freezeLeader(rng *stream) {
 		n.pausedUntil = w.now + rng.between(0, 5*time.Second)
 		if w.hasQueues() {
 			n.pausedUntil += clientTimeout // the workers must reach the next leader
-			n.later(n.pausedUntil-w.now, n.fetchAtOnce)
+			n.fetchAfterPause()
 		}
 		w.note("%d: frozen until %v", n.id, n.pausedUntil)
 		for _, from := range w.nodes {
@@ -74,86 +57,71 @@ func (w *world) atEachLeader(rng *stream, start func(*client)) {
 	}
 }
 
-// askGroups loads a node's machine, as a [statelog.Runner] does, and then calls run, which returns an error or arranges for a
-// call of done. If all that succeeds, it calls next at the client.
-func (c *client) askGroups(run func(l *statelog.Leader[Groups], done func(error)) error, next func()) {
-	c.ask(func(n *node, answer func(func())) {
-		done := func(err error) {
-			if err == nil {
-				answer(next)
-			}
-		}
-		n.groups.Load(func(error) {
-			n.resume(func() { _ = run(n.groups, done) }) // after an error, the client times out
-		})
-	}, c.done)
-}
-
-// changeGroups is like askGroups, for a change.
-func (c *client) changeGroups(decide func(g Groups, now time.Time, done func(error)) statelog.Change, next func()) {
-	c.askGroups(func(l *statelog.Leader[Groups], done func(error)) error {
-		return l.Write(func(g Groups, now time.Time) statelog.Change { return decide(g, now, done) })
-	}, next)
-}
-
 // consume takes a group from its member, and commits rising offsets. It ends at the first failure. So each commit that a group
 // may accept is higher than all earlier ones. Some groups are rare, so their records get old.
 func (c *client) consume() {
 	if c.now < c.node().pausedUntil {
 		return // the join would fail when the node wakes up, and with it the fetches that test this moment
 	}
-	if _, exists := c.catalog.Reader().Lookup(offsetsTopic); !exists {
-		c.ask(func(n *node, _ func(func())) {
-			n.append(core.NewChanges(statelog.Creation(offsetsTopic)), func(*core.Append) {})
-		}, c.done)
-		return
+	group, member := c.someGroup(), groups.Sender{Instance: new("i")}
+	join := func(n *node, caller *broker.Caller) error {
+		p := groups.Profile{Instance: member.Instance, Session: 15 * time.Second, Rebalance: time.Second, Protocols: []groups.Protocol{{Name: "p"}}}
+		joined, err := n.coordinator.Join(caller, strconv.Itoa(group), groups.JoinRequest{Profile: p, Type: "t"}).Wait(caller)
+		member.ID, member.Generation = joined.Member, joined.Generation
+		return err
 	}
-	m := Member{Group: c.rng.IntN(1 + c.rng.IntN(groups))}
-	join := func(g Groups, now time.Time, done func(error)) statelog.Change {
-		return g.Join(now, m.Group, func(joined Member, err error) {
-			m = joined
-			done(err)
-		})
+	sync := func(n *node, caller *broker.Caller) error {
+		_, err := n.coordinator.Sync(caller, strconv.Itoa(group), groups.SyncRequest{Sender: member}).Wait(caller)
+		return err
 	}
-	sync := func(g Groups, now time.Time, done func(error)) statelog.Change { return g.Sync(now, m, done) }
-	c.changeGroups(join, func() { c.changeGroups(sync, func() { c.commitOffsets(m) }) })
+	c.askCoordinator(join, func() { c.askCoordinator(sync, func() { c.commitOffsets(group, member) }) })
+}
+
+func (c *client) someGroup() int { return c.rng.IntN(1 + c.rng.IntN(classicGroupCount)) }
+
+// defaultOffset returns the argument of a request about an offset in the default topic.
+func defaultOffset(offset uint64) []coordinator.Offset {
+	return []coordinator.Offset{{Partition: broker.Named(catalog.Default, 0), Offset: groups.Offset{Next: int64(offset)}}}
+}
+
+// committedOffset returns a group's offset in the default topic, or 0 if it has none.
+func (n *node) committedOffset(caller *broker.Caller, group int) (uint64, error) {
+	offsets := defaultOffset(0)
+	err := n.coordinator.Fetch(caller, strconv.Itoa(group), nil, offsets)
+	return uint64(offsets[0].Next), cmp.Or(err, offsets[0].Err)
 }
 
 // commitOffsets commits some offsets, each after the answer to the last one.
-func (c *client) commitOffsets(m Member) {
+func (c *client) commitOffsets(group int, member groups.Sender) {
 	offset := c.count
-	c.changeGroups(func(g Groups, now time.Time, done func(error)) statelog.Change {
-		change, err := g.Commit(now, m, offset, c.rng.IntN(2000)) // the metadata fills segments
-		if err == nil {
-			change.Answers = append(change.Answers, done)
-		}
-		return change
+	c.askCoordinator(func(n *node, caller *broker.Caller) error {
+		offsets := defaultOffset(offset)
+		offsets[0].Metadata = strings.Repeat("m", c.rng.IntN(2000)) // it fills segments
+		err := n.coordinator.Commit(caller, strconv.Itoa(group), groups.CommitRequest{Sender: member}, offsets, true)
+		return cmp.Or(err, offsets[0].Err)
 	}, func() {
-		c.note("client %d: commits offset %d of group %d", c.id, offset, m.Group)
+		c.note("client %d: commits offset %d of group %d", c.id, offset, group)
 		c.stats.Commits++
-		c.groupOffsets[m.Group] = max(c.groupOffsets[m.Group], offset)
+		c.groupOffsets[group] = max(c.groupOffsets[group], offset)
 		if c.rng.IntN(6) > 0 {
-			c.commitOffsets(m)
+			c.commitOffsets(group, member)
 		}
 	})
 }
 
-// fetchOffsets checks that no group has a lower offset than was acknowledged or fetched before the request.
-func (c *client) fetchOffsets() {
-	before, got := c.groupOffsets, [groups]uint64{}
-	c.askGroups(func(l *statelog.Leader[Groups], done func(error)) error {
-		return l.Read(func(g Groups, _ time.Time) {
-			for group := range got {
-				got[group] = g.Offset(group)
-			}
-		}, done)
+// fetchOffset checks that a group has no lower offset than was acknowledged or fetched before the request.
+func (c *client) fetchOffset() {
+	group := c.someGroup()
+	before := c.groupOffsets[group]
+	var offset uint64
+	c.askCoordinator(func(n *node, caller *broker.Caller) (err error) {
+		offset, err = n.committedOffset(caller, group)
+		return err
 	}, func() {
 		c.stats.Fetches++
-		for group, offset := range got {
-			if offset < before[group] {
-				c.violated("the offset of group %d went back from %d to %d on node %d", group, before[group], offset, c.node().id)
-			}
-			c.groupOffsets[group] = max(c.groupOffsets[group], offset)
+		if offset < before {
+			c.violated("the offset of group %d went back from %d to %d on node %d", group, before, offset, c.node().id)
 		}
+		c.groupOffsets[group] = max(c.groupOffsets[group], offset)
 	})
 }

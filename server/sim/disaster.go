@@ -58,7 +58,7 @@ func (w *world) disaster() {
 // rebuild makes the node's log that of a new cluster, as "zue-server recover" does, or "restore" with any point at which the
 // log can end. The power may fail in the meantime. It returns false if the log is incomplete. Then nothing has changed.
 func (n *node) rebuild() bool {
-	n.fault = fault{}
+	n.fault = diskFault{}
 	n.disk.Inject(nil)
 	rng := n.stream("disaster")
 	o := rebuild.Options{FS: n.disk, SegmentBytes: storage.MinSegmentBytes, Rand: rand.New(rand.NewPCG(rng.Uint64(), 3))}
@@ -124,7 +124,7 @@ func (n *node) tryRebuild(from string, o rebuild.Options) (off bool, err error) 
 	} else {
 		_, err = src.Replace(context.Background(), dir, replacedDir)
 	}
-	off, n.fault = n.fault.powerOff, fault{}
+	off, n.fault = n.fault.powerOff, diskFault{}
 	n.disk.Inject(nil)
 	return off, err
 }

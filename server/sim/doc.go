@@ -2,12 +2,13 @@
 // It injects faults and checks after each step that the cluster keeps its promises. One seed decides everything, so
 // every failure can be repeated. docs/internals/simulator.md explains random streams, profiles and planted bugs.
 //
-// With [Options.NewGroups], some seeds also run consumer groups or transactions on the server's
-// machine. For transactions, producers.go has the clients, coordinator.go the server, transactions.go the model, and isolation.go the
-// checks of readers and files. These runs do not cover salvage, exhausted epochs, the expiry of ids, or the limits of memory.
+// Most seeds also run the server's coordinator, as docs/internals/simulated-server.md explains: task.go schedules it, server.go and
+// replica.go connect it to a node, and observer.go to the model. consumers.go and members.go have the clients of consumer groups.
+// For transactions, producers.go has the clients, transactions.go the model, and isolation.go the checks of readers and files.
+// These runs do not cover salvage, exhausted epochs, the expiry of ids, or the limits of memory.
 //
-// Other seeds run share groups: workers.go has the clients, fetch.go the server, and queues.go the model. These runs do not
-// cover members, changes of settings, or queues that an administrator moves.
+// Other seeds run share groups: workers.go has the clients, and queues.go the model. These runs do not cover heartbeats,
+// changes of settings, or queues that an administrator moves.
 //
 // Some seeds import topics: imports.go has the sources and the importers. These runs do not check
 // that the history of an imported partition is linearizable.

@@ -56,7 +56,7 @@ type Stats struct {
 	TxnCommits, TxnAborts, TxnTimeouts int // transactions, by their ends
 	TxnOffsets                         int // commits with an offset
 	TxnRefusals                        int // mostly of fenced producers
-	FullTimeouts                       int // searches for overdue transactions that have succeeded on full disks
+	FullTimeouts                       int // TxnTimeouts on full disks
 	RestoredAborts                     int // transactions that were open when a new cluster began
 	LateBatches                        int // the machine has admitted them, and the core has refused them
 	SharedMarkers                      int // batches in the entry that begins their transaction

@@ -172,7 +172,7 @@ func (n *node) afterWrite(w *core.Write, purged uint64) {
 	if first, _ := w.Span(); raised || first > 0 && first <= purged {
 		n.checkPurged()
 	}
-	if raised && n.plan.bitFlips > 0 && n.stream("damage").chance(2) && !n.damaged && n.fault == (fault{}) && n.mayLose(n) {
+	if raised && n.plan.bitFlips > 0 && n.stream("damage").chance(2) && !n.damaged && n.fault == (diskFault{}) && n.mayLose(n) {
 		n.damageEntries(nil)
 	}
 }

@@ -1,14 +1,20 @@
 package sim
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/zue-log/zue/replication/core"
-	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/planted"
+	"github.com/zue-log/zue/server/internal/assignor"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/coordinator"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/groups"
 )
 
 // This file has the members of groups with the consumer protocol, and checks these promises. A member is live while none of its timeouts
@@ -24,26 +30,35 @@ const (
 	// stableGroup is the group whose members never leave, and whose topics never change.
 	stableGroup = 0
 	groupSize   = 3
+	// fixedTopic never changes, and all members subscribe to it.
+	fixedTopic = "fixed"
 )
+
+// sessionTimeouts has the session timeout of each group, which is also the rebalance timeout of its members.
+var sessionTimeouts = [...]time.Duration{stableGroup: 45 * time.Second, 8 * time.Second, 8 * time.Second}
 
 // memberGroup is what the simulator knows about a group.
 type memberGroup struct {
+	number  int
+	name    string
 	members []*member
-	takers  map[TopicPartition]*member // the last member that has taken each partition
-	ended   bool                       // all partitions had owners after the faults, so the members stop
-	stable  bool                       // it is stableGroup, and all members have had their share since the last one has joined
+	takers  map[assignor.Partition]*member // the last member that has taken each partition
+	ended   bool                           // all partitions had owners after the faults, so the members stop
+	stable  bool                           // it is stableGroup, and all members have had their share since the last one has joined
 }
 
 // member is a client that joins a group again and again.
 type member struct {
 	*client
 	group   *memberGroup
-	request Heartbeat // has its id, its epoch and its subscription
+	request groups.ConsumerRequest // has only its ids and its epoch
+	full    bool                   // the next heartbeat has all fields
+	pattern bool                   // it subscribes to the topics of all clients
 
-	owned    []TopicPartition
-	reported bool               // the leader has owned
-	idle     bool               // its last heartbeat has left nothing to do
-	pending  [][]TopicPartition // assignments that it has yet to apply
+	owned    []assignor.Partition
+	reported bool                   // the leader has owned
+	idle     bool                   // its last heartbeat has left nothing to do
+	pending  [][]assignor.Partition // assignments that it has yet to apply
 	// live is the time until which the member is surely in its group. It counts from its join, or when it was last idle.
 	live time.Duration
 }
@@ -52,42 +67,45 @@ func (w *world) startMembers() {
 	if w.plan.groups != consumerGroups {
 		return
 	}
-	for number := range Timeouts {
-		g := &memberGroup{takers: map[TopicPartition]*member{}}
-		for i := range groupSize {
-			m := &member{client: &client{world: w, rng: w.stream("members"), id: len(w.clients), waiting: true}, group: g}
-			m.request = Heartbeat{Group: number, Member: fmt.Sprint("m", i), Full: true, Assignor: []string{"uniform", "uniform", "range"}[number]}
-			if i == 0 {
-				m.request.Instance = "static"
-			}
-			w.clients, g.members = append(w.clients, m.client), append(g.members, m)
-			w.after(m.rng.between(0, 2*time.Second), m.next)
+	for number, session := range sessionTimeouts {
+		if planted.Bug("session too short") {
+			session = session * 2 / 3
 		}
+		g := &memberGroup{number: number, name: fmt.Sprint("c", number), takers: map[assignor.Partition]*member{}}
+		topic := catalog.Change{Op: catalog.Create, Name: fixedTopic, Partitions: 7}
+		w.setUpGroup(topic, g.name, map[string]*string{"consumer.session.timeout.ms": millis(session)}, func() { g.start(w) })
+	}
+}
+
+func (g *memberGroup) start(w *world) {
+	for i := range groupSize {
+		m := &member{client: &client{world: w, rng: w.stream("members"), id: len(w.clients), waiting: true}, group: g, full: true}
+		m.request.Member = fmt.Sprint("m", i)
+		if i == 0 {
+			m.request.Instance = new("static")
+		}
+		w.clients, g.members = append(w.clients, m.client), append(g.members, m)
+		w.after(m.rng.between(0, time.Second), m.next)
 	}
 }
 
 // next sends the member's next request, until the clients stop and all partitions have owners.
 func (m *member) next() {
-	_, ready := m.catalog.Reader().Lookup(offsetsTopic)
-	changes := m.request.Group != stableGroup
+	changes := m.group.number != stableGroup
 	switch {
 	case m.gone || m.group.ended || m.stopClients && m.hasAllOwners():
 		m.waiting, m.group.ended = false, true
 		m.dropAll()
-	case !ready:
-		m.ask(func(n *node, answer func(func())) {
-			n.append(core.NewChanges(statelog.Creation(offsetsTopic)), func(*core.Append) { answer(m.retry) })
-		}, m.retry)
 	case m.request.Epoch > 0 && m.now > m.live && (len(m.owned) == 0 || m.rng.IntN(3) == 0):
 		m.rejoin()
 	case len(m.owned) > 0 && (m.now > m.live || m.rng.IntN(4) == 0):
 		m.commit()
 	case changes && m.rng.chance(60):
-		m.after(m.rng.between(0, 2*Timeouts[m.request.Group]), m.next) // it hangs
+		m.after(m.rng.between(0, 2*sessionTimeouts[m.group.number]), m.next) // it hangs
 	case changes && m.rng.chance(40):
 		m.leave()
 	case changes && m.rng.chance(30):
-		m.request.Pattern, m.request.Full = !m.request.Pattern, true
+		m.pattern, m.full = !m.pattern, true
 		m.beat()
 	default:
 		m.beat()
@@ -98,7 +116,7 @@ func (m *member) rest() { m.after(m.rng.between(0, 600*time.Millisecond), m.next
 
 // retry follows a failed request. Like real clients, the member then sends all fields.
 func (m *member) retry() {
-	m.request.Full = true
+	m.full = true
 	m.target++
 	m.after(m.rng.between(0, 200*time.Millisecond), m.next)
 }
@@ -107,50 +125,67 @@ func (m *member) dropAll() { m.owned, m.pending, m.live, m.group.stable = nil, n
 
 // rejoin gives up all partitions, and joins again with the same id.
 func (m *member) rejoin() {
-	m.note("member %s of group %d: joins again", m.request.Member, m.request.Group)
+	m.note("member %s of group %d: joins again", m.request.Member, m.group.number)
 	m.dropAll()
-	m.request.Epoch, m.request.Full = 0, true
+	m.request.Epoch, m.full = 0, true
 	m.rest()
 }
 
 // leave replaces the member with a new one. The old one may fail to tell the leader.
 func (m *member) leave() {
 	h := m.request
-	h.Epoch = -1
-	if h.Instance != "" && m.rng.IntN(3) > 0 {
-		h.Epoch = -2
+	h.Epoch = groups.LeaveEpoch
+	if h.Instance != nil && m.rng.IntN(3) > 0 {
+		h.Epoch = groups.StaticLeaveEpoch
 	}
 	m.dropAll()
 	m.request.Member = fmt.Sprint("m", m.count)
 	m.ask(func(n *node, answer func(func())) {
-		(&heartbeat{h, n, nil, func(Assignment, error) { answer(m.rejoin) }}).serve()
+		n.serve(nil, func(caller *broker.Caller) {
+			_, _ = n.coordinator.ConsumerHeartbeat(caller, m.group.name, &h) // otherwise its session ends
+			answer(m.rejoin)
+		})
 	}, m.rejoin)
 }
 
 func (m *member) beat() {
 	h, sent, id := m.request, m.now, m.requestID+1
-	if h.Full || !m.reported {
-		h.Owned, m.reported = append([]TopicPartition{}, m.owned...), true
+	if m.full {
+		h.Assignor, h.Rebalance = new([]string{"uniform", "uniform", "range"}[m.group.number]), &sessionTimeouts[m.group.number]
+		h.Topics, h.Pattern = []string{fixedTopic}, new("")
+	}
+	if m.full && m.pattern {
+		h.Topics, h.Pattern = []string{}, new(fixedTopic+"|topic-.*")
+	}
+	if planted.Bug("new leader rebalances") {
+		if m.full && m.stats.Reloads > 1 {
+			h.Assignor = new("range")
+		}
+	}
+	if m.full || !m.reported {
+		h.Owned, m.reported = append([]assignor.Partition{}, m.owned...), true
 	}
 	m.ask(func(n *node, answer func(func())) {
-		gone := func() bool { return m.requestID != id }
-		(&heartbeat{h, n, gone, func(a Assignment, err error) {
+		n.serve(nil, func(caller *broker.Caller) {
+			// The server notices a closed connection only for reports. It would also drop other heartbeats, but must be right without that.
+			caller.Meter.Gone = func() bool { return h.Owned != nil && m.requestID != id }
+			a, err := n.coordinator.ConsumerHeartbeat(caller, m.group.name, &h)
 			current := n.leadsLatestTerm()
 			answer(func() {
-				m.note("member %s of group %d: epoch %d, %d partitions: %v", h.Member, h.Group, a.Epoch, len(a.Partitions), err)
+				m.note("member %s of group %d: epoch %d, %d partitions: %v", h.Member, m.group.number, a.Epoch, len(a.Assignment), err)
 				if err != nil {
 					m.refused(err)
 					return
 				}
 				m.accept(a, sent, current)
 			})
-		}}).serve()
+		})
 	}, m.retry)
 }
 
 // leadsLatestTerm reports whether no node has been elected since this one.
 func (n *node) leadsLatestTerm() bool {
-	term := stateNode{n}.Term()
+	term := n.leadingTerm()
 	for other := range n.leaders {
 		if other > term {
 			return false
@@ -161,10 +196,10 @@ func (n *node) leadsLatestTerm() bool {
 
 func (m *member) refused(err error) {
 	switch {
-	case !errors.Is(err, ErrFenced):
+	case transient(err) || errors.Is(err, fault.InstanceInUse): // a static member waits for its predecessor
 		m.retry()
 	case m.now <= m.live:
-		m.violated("the live member %s of group %d is fenced: %v", m.request.Member, m.request.Group, err)
+		m.violated("the live member %s of group %d is fenced: %v", m.request.Member, m.group.number, err)
 	default:
 		m.stats.Fenced++
 		m.rejoin()
@@ -172,25 +207,25 @@ func (m *member) refused(err error) {
 }
 
 // accept handles the answer to a heartbeat that was sent at a time. current says that it comes from the latest leader.
-func (m *member) accept(a Assignment, sent time.Duration, current bool) {
+func (m *member) accept(a groups.ConsumerResponse, sent time.Duration, current bool) {
 	last := m.owned
 	if len(m.pending) > 0 {
 		last = m.pending[len(m.pending)-1]
 	}
-	changed := a.Partitions != nil && !slices.Equal(a.Partitions, last)
+	changed := a.Assignment != nil && !slices.Equal(a.Assignment, last)
 	if changed && m.group.stable && m.group.allLive() {
-		m.violated("the partitions of member %s of the stable group change from %v to %v", m.request.Member, last, a.Partitions)
+		m.violated("the partitions of member %s of the stable group change from %v to %v", m.request.Member, last, a.Assignment)
 	}
 	m.idle = !changed && len(m.pending) == 0 && m.reported && m.now <= m.live
 	if m.request.Epoch == 0 || m.idle && current {
-		m.live = sent + Timeouts[m.request.Group]
+		m.live = sent + sessionTimeouts[m.group.number]
 	}
-	m.request.Epoch, m.request.Full = a.Epoch, false
+	m.request.Epoch, m.full = a.Epoch, false
 	if changed {
-		m.pending = append(m.pending, a.Partitions)
+		m.pending = append(m.pending, a.Assignment)
 		m.applyLater()
 	}
-	if g := m.group; m.request.Group == stableGroup && !g.stable && g.allLive() && m.hasAllOwners() {
+	if g := m.group; m.group.number == stableGroup && !g.stable && g.allLive() && m.hasAllOwners() {
 		g.stable = !slices.ContainsFunc(g.members, func(o *member) bool { return o.request.Epoch != a.Epoch || !o.idle })
 	}
 	if m.group.stable {
@@ -213,7 +248,7 @@ func (m *member) applyLater() {
 		for _, p := range m.owned {
 			o := m.group.takers[p]
 			if o != nil && o != m && o.now <= o.live && slices.Contains(o.owned, p) {
-				m.violated("partition %v has two owners in group %d: %s and %s", p, m.request.Group, o.request.Member, m.request.Member)
+				m.violated("partition %v has two owners in group %d: %s and %s", p, m.group.number, o.request.Member, m.request.Member)
 			}
 			if o != nil && o != m {
 				m.stats.Moves++
@@ -225,24 +260,26 @@ func (m *member) applyLater() {
 
 // commit commits an offset in one of the member's partitions, even if the member is not live.
 func (m *member) commit() {
-	h, p := m.request, m.owned[m.rng.IntN(len(m.owned))]
-	h.Owned = nil
+	sender, p := groups.Sender{ID: m.request.Member, Generation: m.request.Epoch}, pick(m.rng, m.owned...)
 	taken := m.group.takers[p] != m
 	m.ask(func(n *node, answer func(func())) {
-		refused := func(_ Assignment, err error) {
+		n.serve(nil, func(caller *broker.Caller) {
+			offsets := []coordinator.Offset{{Partition: broker.Identified(p.Topic, p.Index)}}
+			err := n.coordinator.Commit(caller, m.group.name, groups.CommitRequest{Sender: sender}, offsets, true)
+			err = cmp.Or(err, offsets[0].Err)
+			if err == nil && taken && !m.gone {
+				m.violated("member %s of group %d commits an offset of partition %v, which another one has taken", sender.ID, m.group.number, p)
+			}
 			answer(func() {
-				if slices.Contains(m.owned, p) { // otherwise the member has given it up in the meantime
+				switch {
+				case err == nil || errors.Is(err, fault.UnknownTopicID) && m.now <= m.live:
+					m.rest()
+				case slices.Contains(m.owned, p):
 					m.refused(err)
-				} else {
+				default: // the member has given up the partition in the meantime
 					m.retry()
 				}
 			})
-		}
-		(&heartbeat{h, n, nil, refused}).write(func(g Groups, now time.Time) (statelog.Change, error) { return g.CommitAs(now, h, p) }, func() {
-			if taken && !m.gone {
-				m.violated("member %s of group %d commits an offset of partition %v, which another one has taken", h.Member, h.Group, p)
-			}
-			answer(m.rest)
 		})
 	}, m.retry)
 }
@@ -257,9 +294,9 @@ func (m *member) hasAllOwners() bool {
 	if m.node().core == nil || !g.allLive() || slices.ContainsFunc(g.members, func(o *member) bool { return len(o.owned) == 0 }) {
 		return false
 	}
-	counts := map[[16]byte]int{{}: FixedPartitions}
+	counts := map[[16]byte]int{}
 	for _, t := range listTopics(m.catalog.Reader()) {
-		if strings.HasPrefix(t.Name, "topic-") && slices.ContainsFunc(g.members, func(o *member) bool { return o.request.Pattern }) {
+		if t.Name == fixedTopic || strings.HasPrefix(t.Name, "topic-") && slices.ContainsFunc(g.members, func(o *member) bool { return o.pattern }) {
 			counts[m.node().core.Catalog().TopicID(t)] = len(t.Partitions) // the model lacks the id of the cluster
 		}
 	}

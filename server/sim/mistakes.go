@@ -145,7 +145,7 @@ func (b *bucketService) deleteUnknownClaims(p *prefix, cluster repository.Cluste
 }
 
 // claimIfAsked runs the operator's command on the leader. This operator first checks that the bucket is mounted.
-func (t *task) claimIfAsked(ctx context.Context, u *upload.Uploader) {
+func (t *bucketTask) claimIfAsked(ctx context.Context, u *upload.Uploader) {
 	if !t.operatorClaims || t.term == 0 || t.local != nil {
 		return
 	}
@@ -162,7 +162,7 @@ func (t *task) claimIfAsked(ctx context.Context, u *upload.Uploader) {
 
 // checkChange checks that the running task may complete a base or delete an object. A call that began before a copy wrote its claim may finish.
 func (b *bucketService) checkChange(key string) {
-	t := b.running
+	t := b.runningTask()
 	if b.frozenAt > 0 && t.began > b.frozenAt {
 		b.violated("%s is changed, although two servers use the prefix", key)
 	}
@@ -170,7 +170,7 @@ func (b *bucketService) checkChange(key string) {
 
 // checkDeletion checks that the running task may delete an object.
 func (b *bucketService) checkDeletion(key string) {
-	if key == b.running.lastPut || strings.HasPrefix(key, "head/") { // its own upload has failed, or it withdraws
+	if key == b.runningTask().lastPut || strings.HasPrefix(key, "head/") { // its own upload has failed, or it withdraws
 		return
 	}
 	b.checkChange(key)

@@ -14,8 +14,8 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/cleaner"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/gather"
 	readpath "github.com/zue-log/zue/replication/partition"
-	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/replication/upload"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/executor"
@@ -36,8 +36,8 @@ const (
 
 var errPowerOff = errors.New("power is off")
 
-// fault describes how a node's disk fails.
-type fault struct {
+// diskFault describes how a node's disk fails.
+type diskFault struct {
 	countdown int  // the number of operations until the disk fails; 0: it does not fail
 	once      bool // only one operation fails; otherwise the power fails
 	powerOff  bool // the power has failed
@@ -51,7 +51,7 @@ type node struct {
 	disk        *vfs.Mem
 	rate        float64 // speed of its clock; 1: exact
 	clockError  time.Duration
-	fault       fault
+	fault       diskFault
 	diskFailed  bool // a disk operation has failed since the process started
 	syncs       int  // number of syncs so far
 	pausedUntil time.Duration
@@ -74,14 +74,12 @@ type node struct {
 	cleaner     *cleaner.Cleaner
 	uploader    *upload.Uploader // nil without a bucket
 	cache       *readpath.Cache  // nil without tiering
-	groups      *statelog.Leader[Groups]
 	feeds       map[core.NodeID]*feed
 	writes      []*core.Write
-	started     int          // number of writes that have started
-	unpaidSyncs int          // syncs of started writes whose time has not passed yet
-	report      func()       // reports the oldest write to the core; nil unless that write is durable
-	shared      *sharedEntry // nil if no append waits
-	coordinator
+	started     int    // number of writes that have started
+	unpaidSyncs int    // syncs of started writes whose time has not passed yet
+	report      func() // reports the oldest write to the core; nil unless that write is durable
+	*server
 
 	durableState
 }
@@ -170,14 +168,10 @@ func (n *node) boot() {
 			nodes = append(nodes, core.Node{ID: o.id, Address: fmt.Sprintf("node%d:1", o.id)})
 		}
 	}
-	var reserved []string
-	if n.transacts() {
-		reserved = []string{offsetsTopic}
-	}
 	n.core, err = core.New(core.Config{
 		Self: n.id, Nodes: nodes, Join: n.joins, Preferred: preferred, Static: n.plan.static && !n.joins, Quorum: n.plan.quorum,
 		MaxLag: maxLag, RecentBytes: n.plan.recentBytes, CheckpointBytes: n.plan.checkpoint, ElectionTicks: electionTicks, ReportTicks: reportTicks, TimeoutTicks: timeoutTicks,
-		Log: log, Rand: rand.New(rand.NewPCG(n.stream("cores").Uint64(), 2)), ReservedTopics: reserved,
+		Log: log, Rand: rand.New(rand.NewPCG(n.stream("cores").Uint64(), 2)), ReservedTopics: []string{offsetsTopic},
 		Defaults: n.plan.defaults(), RetentionTicks: 10, AwayTicks: n.plan.away, Hold: n.hold(), SegmentBytes: storage.MinSegmentBytes,
 		Now: func() (unix, uptime time.Duration) { return epoch + n.now + n.clockError, n.now + 1 },
 	})
@@ -189,11 +183,11 @@ func (n *node) boot() {
 	n.pid++
 	n.note("%d: boots, %+v to %+v, %+v, status %+v", n.id, log.FirstPlace(), log.LastPlace(), log.Recovery(), n.core.Status())
 	n.checked = 0
-	n.groups, n.coordinator = statelog.NewLeader(stateNode{n}, n.newMachine), coordinator{}
 	n.cleaner = cleaner.New(cleaner.Options{Log: log, Catalog: n.core.Catalog(), SegmentBytes: storage.MinSegmentBytes, CompactionMemory: 10_000,
 		Now: func() time.Duration { return n.now + time.Millisecond }, MinBound: minBound, Free: n.free,
 		Compacted: n.core.Watermarks().Current().Compacted})
 	n.startUploader()
+	n.startServer()
 	n.later(n.period(), n.tick)
 	n.later(n.stream("cleaning").between(0, time.Second), n.clean)
 	if n.plan.bitFlips > 0 {
@@ -201,11 +195,10 @@ func (n *node) boot() {
 	}
 	if n.transacts() {
 		n.core.SetRoom(n.room)
-		n.later(0, n.abortOverdue)
+		n.later(0, n.checkTimeouts)
 		n.later(0, n.checkCompacted) // before later records hide what a restore has lost
 	}
 	if n.hasQueues() {
-		n.later(0, n.writeDeadLetters)
 		n.later(0, n.redrive)
 	}
 	n.handleReady()
@@ -244,7 +237,7 @@ func (n *node) tick() {
 	}
 	n.checkTestimonies()
 	n.tickCore()
-	_ = n.groups.Write(Groups.Tick) // the next tick tries again
+	n.refusal, n.refusalOfRecords = n.core.Refusal(), n.core.RefusalOfRecords()
 	n.later(n.period(), n.tick)
 	n.handleReady()
 	n.checkGaps()
@@ -292,13 +285,17 @@ func (n *node) handleReady() {
 		n.later(d, func() { n.repair(r) })
 	}
 	n.checkNode()
+	n.updateRole()
 	for _, a := range out.Appends {
 		n.checkAppend(a)
-		a.Tag.(func(*core.Append))(a)
+		n.appends.Completed(a, n.clock())
+		n.answering = a.Index
+		gather.Answer(a)
 	}
 	for _, b := range out.Barriers {
 		b.Tag.(func(*core.Barrier))(b)
 	}
+	n.wakeAnswered()
 	if n.fault.powerOff {
 		n.crash()
 		return
@@ -550,10 +547,10 @@ func (n *node) reportWrite(w *core.Write, err error) {
 
 // endProcess ends the process and schedules the next boot.
 func (n *node) endProcess() {
-	n.stopUploader()
+	n.stopTasks(n)
 	n.pid++
 	n.core, n.log, n.cleaner, n.ex, n.writes, n.started = nil, nil, nil, nil, nil, 0
-	n.groups = nil
+	n.uploader = nil
 	n.report, n.unpaidSyncs = nil, 0
 	n.fault.countdown, n.fault.powerOff = 0, false
 	n.after(n.stream("boots").between(0, 3*time.Second), n.boot)
@@ -563,7 +560,7 @@ func (n *node) endProcess() {
 func (n *node) shutDown() {
 	n.note("%d: stops", n.id)
 	n.stats.Stops++
-	n.stopUploader()
+	n.stopTasks(n)
 	n.core.Close()
 	n.handleReady()
 	for n.core != nil && n.started > 0 {
@@ -694,8 +691,8 @@ func (w *world) deliver(m *core.Message) {
 	})
 }
 
-// append passes a request to the core, and calls done when it is complete.
+// append passes a request to the core, after those that wait in the queue. It calls done when the request is complete.
 func (n *node) append(a *core.Append, done func(*core.Append)) {
-	a.Tag = done
-	n.core.Append(a)
+	_ = n.appends.AddEntry(gather.AnyTerm, a, done, n.clock()) // no term refuses it
+	n.propose()
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/storage/batch"
 )
 
 // plan is what a seed draws for its run: the cluster, the workloads and the faults. A profile overrides a part of it.
@@ -25,7 +26,8 @@ type plan struct {
 	writeTime     time.Duration // maximum duration of most writes
 	large         int           // one in large records has up to 6,000 bytes
 	drift         int           // maximum deviation of the nodes' clocks, in per cent
-	sharedEntries bool          // independent batches share entries
+	sharedEntries bool          // nodes are so busy that many appends share an entry
+	codec         batch.Codec   // of the clients' records
 
 	away        int // core.Config.AwayTicks
 	recentBytes int // core.Config.RecentBytes
@@ -100,9 +102,6 @@ func (w *world) drawPlan() plan {
 	} else if p.slowness != (slowness{}) && w.stream("plan of a steady run").IntN(5) == 0 {
 		p.removeFaults()
 	}
-	if w.opts.NewGroups == nil {
-		p.groups, p.transactions = noGroups, false
-	}
 	if p.groups == shareGroups {
 		p.imports = false
 	}
@@ -141,6 +140,7 @@ func (w *world) drawCluster() plan {
 		checkpoint:    pick(r, 500, 5000, 50_000),
 		bound:         pick(r, 0, 0, minBound, 3*minBound),
 	}
+	p.codec = pick(w.stream("plan of the codec"), batch.CodecNone, batch.CodecNone, batch.CodecNone, batch.CodecLZ4)
 	p.quorum = p.nodes/2 + 1
 	if r.IntN(5) == 0 {
 		p.quorum += r.IntN(p.nodes - p.quorum + 1)

@@ -1,30 +1,103 @@
 package sim
 
 import (
+	"cmp"
 	"errors"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/coordinator"
+	"github.com/zue-log/zue/server/internal/groups"
+	"github.com/zue-log/zue/server/internal/txn"
 	"github.com/zue-log/zue/storage/batch"
 )
 
 const (
 	// tableTopic is a compacted topic that gets half of the transactional batches. No client changes its settings.
 	tableTopic = "table"
-	// The transactional ids are groups to groups+transactionalIDs-1, so that no consumer uses their groups.
+	// The transactional ids are the numbers from classicGroupCount on, so that no consumer uses their groups.
 	transactionalIDs = 3
 )
 
 func (w *world) transacts() bool { return w.plan.transactions }
 
+// txnOp is the kind of a [txnRequest].
+type txnOp string
+
+const (
+	opInit    txnOp = "init"
+	opAdd     txnOp = "add" // without partitions, it permits offsets
+	opProduce txnOp = "produce"
+	opOffset  txnOp = "offset"
+	opCommit  txnOp = "commit"
+	opAbort   txnOp = "abort"
+	opTimeout txnOp = "timeout" // the leader itself aborts all overdue transactions
+)
+
+// txnRequest is a request about a transaction.
+type txnRequest struct {
+	Op         txnOp
+	ID         int // the transactional id, and the group of its offsets
+	Producer   txn.Producer
+	V2         bool
+	Timeout    time.Duration
+	Partitions []broker.PartitionRef
+	Offset     uint64
+}
+
+func (r txnRequest) header() txn.Request {
+	return txn.Request{ID: strconv.Itoa(r.ID), Producer: r.Producer, V2: r.V2}
+}
+
+// send passes a request without batches to a coordinator, and returns the producer for the next request.
+func (r txnRequest) send(c *coordinator.Coordinator, caller *broker.Caller) (txn.Producer, error) {
+	h := r.header()
+	switch {
+	case r.Op == opInit:
+		return c.InitTransactions(caller, h, r.Timeout)
+	case r.Op == opCommit:
+		return c.EndTransaction(caller, h, txn.Committed)
+	case r.Op == opAbort:
+		return c.EndTransaction(caller, h, txn.Aborted)
+	case r.Op == opOffset:
+		offsets, outsider := defaultOffset(r.Offset), groups.Sender{Generation: -1}
+		err := c.AddOffsets(caller, h, h.ID, outsider, offsets)
+		if planted.Bug("offsets before commit") {
+			_ = c.Commit(caller, h.ID, groups.CommitRequest{Sender: outsider}, offsets, true)
+		}
+		return r.Producer, cmp.Or(err, offsets[0].Err)
+	case len(r.Partitions) == 0:
+		return r.Producer, c.AddGroup(caller, h, h.ID)
+	}
+	refused, err := c.AddPartitions(caller, h, slices.Clone(r.Partitions))
+	return r.Producer, cmp.Or(err, cmp.Or(refused...))
+}
+
+// sendBatch passes a batch for the request's partition to a node's coordinator, and returns its offset.
+func (r txnRequest) sendBatch(n *node, caller *broker.Caller, body []byte) (uint64, error) {
+	batches := []broker.Batch{{To: r.Partitions[0], Body: slices.Clone(body), Checksum: batch.Checksum(body)}}
+	done := make(chan error, 1)
+	n.coordinator.Append(caller, r.header(), &broker.Append{
+		Batches: batches, Independent: true, Last: true, Done: func() { done <- batches[0].Err },
+	})
+	err := n.await(done)
+	if errors.Is(err, catalog.ErrNoTransaction) {
+		n.stats.LateBatches++
+	}
+	return batches[0].First, err
+}
+
 // transactor is a client that runs one transaction after another, until the faults are over.
 type transactor struct {
 	*client
-	identity Request   // has the fields that all its requests share
-	acked    []*record // the first record of each acknowledged batch of its transaction
+	identity txnRequest // has the fields that all its requests share
+	acked    []*record  // the first record of each acknowledged batch of its transaction
 	// In the first version of the protocol, a repeated request may end a later transaction of the same epoch. ends counts the
 	// messages that ask for an end, minus the answers.
 	ends int
@@ -35,7 +108,7 @@ func (w *world) startTransactions() {
 		return
 	}
 	for i := range transactionalIDs + w.stream("transactors").IntN(3)/2 { // two clients may compete for an id
-		w.startTransactor(Request{ID: groups + i%transactionalIDs, Producer: NoProducer, NewID: -1})
+		w.startTransactor(txnRequest{ID: classicGroupCount + i%transactionalIDs, Producer: txn.NoProducer})
 	}
 	w.every("table", 300*time.Millisecond, w.createTable)
 	w.every("output offsets", time.Second, func(rng *stream) { w.atEachLeader(rng, (*client).fetchOutputOffset) })
@@ -65,7 +138,7 @@ func (w *world) setRoom(room core.Room) {
 	}
 }
 
-// createTable creates tableTopic and offsetsTopic, unless they exist.
+// createTable creates tableTopic, unless it exists.
 func (w *world) createTable(rng *stream) {
 	if _, exists := w.catalog.Reader().Lookup(tableTopic); exists {
 		return
@@ -74,10 +147,10 @@ func (w *world) createTable(rng *stream) {
 	table.Settings = append(table.Settings,
 		catalog.SettingValue{Setting: catalog.DeleteRetentionMillis, Value: []string{"0", "1000", "8000", "15000"}[rng.IntN(4)]},
 		catalog.SettingValue{Setting: catalog.MaxCompactionLagMillis, Value: "3000"})
-	w.atEachLeader(rng, func(c *client) { c.submit(core.NewChanges(statelog.Creation(offsetsTopic), table), func() {}) })
+	w.atEachLeader(rng, func(c *client) { c.submit(core.NewChanges(table), func() {}) })
 }
 
-func (w *world) startTransactor(identity Request) {
+func (w *world) startTransactor(identity txnRequest) {
 	c := &client{world: w, rng: w.stream("transactors"), id: len(w.clients), sequences: map[*partition]int32{}}
 	t := &transactor{client: c, identity: identity}
 	w.clients, w.transactors = append(w.clients, t.client), append(w.transactors, t)
@@ -97,7 +170,7 @@ func (w *world) restartTransactors() {
 type handler func(n *node, done func(error))
 
 // call sends a request until it succeeds or is refused, and then calls next. The network may deliver a copy much later.
-func (t *transactor) call(op Op, serve handler, next func(error)) {
+func (t *transactor) call(op txnOp, serve handler, next func(error)) {
 	if t.faultsOver || t.gone {
 		return
 	}
@@ -109,14 +182,14 @@ func (t *transactor) call(op Op, serve handler, next func(error)) {
 		copies++
 		t.sendLate(serve, 3*time.Second)
 	}
-	if op == OpCommit || op == OpAbort {
+	if op == opCommit || op == opAbort {
 		t.ends += copies
 	}
 	retry := func() { t.after(t.rng.between(0, 500*time.Millisecond), func() { t.call(op, serve, next) }) }
 	t.ask(func(n *node, answer func(func())) {
 		serve(n, func(err error) {
 			t.note("%d: answers %s of client %d: %v", n.id, op, t.id, err)
-			if !n.modelled() || err != nil && !errors.Is(err, errRefused) {
+			if !n.modelled() || transient(err) {
 				answer(retry)
 				return
 			}
@@ -136,17 +209,18 @@ func (t *transactor) sendLate(serve handler, longest time.Duration) {
 	})
 }
 
-func (t *transactor) request(op Op) Request {
+func (t *transactor) request(op txnOp) txnRequest {
 	r := t.identity
 	r.Op = op
 	return r
 }
 
 // coordinate sends a request without batches, and calls next if it succeeds.
-func (t *transactor) coordinate(r Request, next func()) {
-	var producer Producer
+func (t *transactor) coordinate(r txnRequest, next func()) {
+	var producer txn.Producer
 	t.call(r.Op, func(n *node, done func(error)) {
-		n.coordinate(r, func(p Producer, err error) {
+		n.serve(r, func(caller *broker.Caller) {
+			p, err := r.send(n.coordinator, caller)
 			if err == nil {
 				producer = p
 			}
@@ -174,7 +248,7 @@ func (t *transactor) refused() {
 	case 1:
 		t.init()
 	default:
-		t.identity.Producer = NoProducer
+		t.identity.Producer = txn.NoProducer
 		t.after(t.rng.between(0, time.Second), t.step)
 	}
 }
@@ -187,38 +261,38 @@ func (t *transactor) think() {
 	case k == 0:
 		t.after(t.rng.between(0, 5*time.Second), t.step)
 	default:
-		t.after(t.rng.between(t.identity.Timeout/3, t.identity.Timeout), func() { t.end(OpCommit) })
+		t.after(t.rng.between(t.identity.Timeout/3, t.identity.Timeout), func() { t.end(opCommit) })
 	}
 }
 
 func (t *transactor) step() {
 	switch k := t.rng.IntN(20); {
-	case t.identity.Producer == NoProducer || t.rng.chance(40):
+	case t.identity.Producer == txn.NoProducer || t.rng.chance(40):
 		t.init()
 	case k < 10 || len(t.acked) == 0 && k < 17:
 		t.produce()
 	case k < 13:
 		t.sendOffset()
 	case k < 18:
-		t.end(OpCommit)
+		t.end(opCommit)
 	default:
-		t.end(OpAbort)
+		t.end(opAbort)
 	}
 }
 
 func (t *transactor) init() {
-	if t.identity.Producer == NoProducer {
+	if t.identity.Producer == txn.NoProducer {
 		t.identity.V2 = t.rng.IntN(2) == 0
 	}
 	t.identity.Timeout = []time.Duration{time.Second, 4 * time.Second, 12 * time.Second}[t.rng.IntN(3)]
-	t.coordinate(t.request(OpInit), func() {
+	t.coordinate(t.request(opInit), func() {
 		t.acked = nil
 		t.think()
 	})
 }
 
-// register sends a request of the kind OpAdd if the protocol needs that, and then calls next.
-func (t *transactor) register(r Request, next func()) {
+// register sends a request of the kind opAdd if the protocol needs that, and then calls next.
+func (t *transactor) register(r txnRequest, next func()) {
 	if r.V2 {
 		next()
 		return
@@ -227,9 +301,9 @@ func (t *transactor) register(r Request, next func()) {
 }
 
 func (t *transactor) sendOffset() {
-	r := t.request(OpOffset)
+	r := t.request(opOffset)
 	r.Offset = t.count
-	t.register(t.request(OpAdd), func() { t.coordinate(r, t.think) })
+	t.register(t.request(opAdd), func() { t.coordinate(r, t.think) })
 }
 
 // produce appends a batch. Sometimes, the client aborts while the batch is on its way.
@@ -243,8 +317,8 @@ func (t *transactor) produce() {
 		t.init()
 		return
 	}
-	r, batches := t.request(OpAdd), &request{}
-	r.Partitions = []uint32{p.number}
+	r, batches := t.request(opAdd), &request{keyed: true}
+	r.Partitions = []broker.PartitionRef{broker.Numbered(p.number)}
 	t.add(batches, p)
 	b := batches.batches[0]
 	if err := batch.SetProducer(b.body, r.Producer.ID, r.Producer.Epoch, sequence); err != nil {
@@ -252,7 +326,8 @@ func (t *transactor) produce() {
 	}
 	batch.MarkTransactional(b.body)
 	serve := func(n *node, done func(error)) {
-		n.produce(r, b.body, func(offset uint64, err error) {
+		n.serve(r, func(caller *broker.Caller) {
+			offset, err := r.sendBatch(n, caller, b.body)
 			if at, ok := p.offsets[b.values[0]]; err == nil && n.modelled() && (!ok || at != offset) {
 				t.violated("client %d got offset %d in partition %d for %.20q, which is at %d (%t)", t.id, offset, p.number, b.values[0], at, ok)
 			}
@@ -263,10 +338,10 @@ func (t *transactor) produce() {
 		t.sequences[p] = -1 // unknown without an acknowledgement
 		if t.rng.IntN(15) == 0 {
 			t.sendLate(serve, t.plan.delay)
-			t.end(OpAbort)
+			t.end(opAbort)
 			return
 		}
-		t.call("produce", serve, func(err error) {
+		t.call(opProduce, serve, func(err error) {
 			if err != nil {
 				t.refused()
 				return
@@ -279,11 +354,11 @@ func (t *transactor) produce() {
 }
 
 // end ends the transaction, and checks that the acknowledged batches have the outcome that the answer says.
-func (t *transactor) end(op Op) {
+func (t *transactor) end(op txnOp) {
 	exact := t.identity.V2 || t.ends == 0
 	t.coordinate(t.request(op), func() {
 		for _, r := range t.acked {
-			if r.txn.ended == 0 || exact && r.txn.aborted != (op == OpAbort) {
+			if r.txn.ended == 0 || exact && r.txn.aborted != (op == opAbort) {
 				t.violated("the %s of client %d has succeeded, but the log has %v", op, t.id, r)
 			}
 		}
@@ -296,16 +371,15 @@ func (t *transactor) end(op Op) {
 func (c *client) fetchOutputOffset() {
 	id := c.rng.IntN(transactionalIDs)
 	oldest, got := c.ids[id].oldest, uint64(0)
-	c.askGroups(func(l *statelog.Leader[Groups], done func(error)) error {
-		n := c.node()
-		return l.Read(func(g Groups, _ time.Time) { got = g.Offset(groups + id) }, func(err error) {
-			if n.modelled() {
-				done(err)
-			}
-		})
+	c.askCoordinator(func(n *node, caller *broker.Caller) (err error) {
+		got, err = n.committedOffset(caller, classicGroupCount+id)
+		if !n.modelled() {
+			return errNoResponse
+		}
+		return err
 	}, func() {
 		if want := c.ids[id].offsets[oldest:]; !slices.Contains(want, got) {
-			c.violated("the group of transactional id %d has offset %d, but the commits have %v", groups+id, got, want)
+			c.violated("the group of transactional id %d has offset %d, but the commits have %v", classicGroupCount+id, got, want)
 		}
 	})
 }

@@ -48,6 +48,11 @@ var profiles = map[string]func(*plan){
 		p.focus(3, workloads{}, faults{transfers: 5 * time.Second})
 		p.clients, p.bound = 6, minBound
 	},
+	// The records of many clients meet in one entry.
+	"shared-entries": func(p *plan) {
+		p.focus(1, workloads{}, faults{})
+		p.clients, p.sharedEntries = 6, true
+	},
 	// The clock of the preferred leader jumps by years.
 	"wrong-clocks": func(p *plan) { p.focus(3, workloads{}, faults{wrongClocks: time.Second}) },
 	// Without faults, imports finish early enough for their records to expire.

@@ -1,9 +1,16 @@
 package sim
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
+
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/server/internal/coordinator"
+	"github.com/zue-log/zue/server/internal/share"
+	"github.com/zue-log/zue/storage/batch"
 )
 
 // This file has the model of share groups, and checks these promises.
@@ -28,9 +35,9 @@ func (j job) String() string {
 
 // jobState is what the committed entries and the answers say about a job.
 type jobState struct {
-	outcome Outcome    // Accept, Reject, or 0
-	output  outputKind // "": it has none
-	doneAt  uint64     // number of the first event that has shown that the job is done; 0: none
+	outcome share.Outcome // share.Accept, share.Reject, or 0
+	output  outputKind    // "": it has none
+	doneAt  uint64        // number of the first event that has shown that the job is done; 0: none
 
 	reservations    []reservation
 	redrivenAt      uint64 // number of the event that has shown its last redrive
@@ -44,11 +51,57 @@ const (
 	deadLetter outputKind = "dead letter"
 )
 
-// output is a record for OutputTopic.
+// output is a record for outputTopic.
 type output struct {
 	job  job
 	kind outputKind
 }
+
+// resultFormat is the value of a result: the group, the partition and the offset of its job.
+const resultFormat = "result %d %d %d"
+
+// parseOutput returns the job that a result names in its value, or a dead letter in its headers.
+func (n *node) parseOutput(r *batch.Record) output {
+	var j job
+	if _, err := fmt.Sscanf(string(r.Value), resultFormat, &j.group, &j.partition, &j.offset); err == nil {
+		return output{j, result}
+	}
+	headers := map[string]string{}
+	for _, h := range r.Headers {
+		headers[strings.TrimPrefix(string(h.Key), "__dlq.errors.")] = string(h.Value)
+	}
+	var index int32
+	_, err := fmt.Sscanf(headers["group"]+" "+headers["partition"]+" "+headers["offset"], "q%d %d %d", &j.group, &index, &j.offset)
+	number := slices.IndexFunc(n.partitions, func(p *partition) bool { return p.topic == headers["topic"] && p.index == index })
+	if t, _ := n.core.Catalog().Lookup(headers["topic"]); int(index) < len(t.Partitions) { // the model may lag behind a damaged node
+		number = int(t.Partitions[index])
+	}
+	if err != nil || number < 0 {
+		n.violated("node %d writes a dead letter with the headers %v", n.id, headers)
+	}
+	j.partition = uint32(number)
+	return output{j, deadLetter}
+}
+
+// shareRequest is what the model knows about a request of a share group.
+type shareRequest struct {
+	group    int
+	began    uint64 // number of the event
+	receipts bool   // its locks are durable, and its acknowledgements succeed or fail together
+	acks     []heldJob
+	delay    *time.Duration // replaces the group's backoff
+	results  bool           // each accepted job has a result
+
+	// ignoredBefore has the start of each queue at the time of a member's acknowledgements.
+	ignoredBefore map[uint32]uint64
+	// The locks of the request's last attempt, with the time and the number of the last reservation when it took them.
+	locks           map[job]*lock
+	lockedAt        time.Duration
+	lastReservation int
+}
+
+// ignores reports whether the machine has ignored the acknowledgement of a job, because the job was done.
+func (f *shareRequest) ignores(j job) bool { return j.offset < f.ignoredBefore[j.partition] }
 
 // verdict is what a machine has decided for a request.
 type verdict struct {
@@ -61,6 +114,7 @@ type verdict struct {
 // queueHistory is what the nodes have done for share groups, whether or not it is committed. It outlasts a disaster.
 type queueHistory struct {
 	firstShareGroup int                 // the first one that has workers
+	shareGroups     []*shareGroup       // that are set up in the present cluster
 	verdicts        map[string]*verdict // by the name of the first record of their change
 	outputs         map[string]output   // by name
 	attempts        map[job]int         // locks that may have counted as deliveries
@@ -73,14 +127,14 @@ func newQueueHistory() queueHistory {
 
 // lock is the lock of a job in one term.
 type lock struct {
-	holder    Holder
+	holder    share.Holder
 	until     time.Duration
 	delivered bool
 	rivals    []*lock // the locks that overlap with it
 }
 
 // jobsIn returns the jobs of a group in ranges of a partition.
-func jobsIn(group int, partition uint32, ranges []Range) (jobs []job) {
+func jobsIn(group int, partition uint32, ranges []share.Range) (jobs []job) {
 	for _, r := range ranges {
 		for offset := r.First; offset < r.End; offset++ {
 			jobs = append(jobs, job{group, partition, offset})
@@ -90,25 +144,25 @@ func jobsIn(group int, partition uint32, ranges []Range) (jobs []job) {
 }
 
 // addLocks records the locks that a request has just got.
-func (n *node) addLocks(f *fetch, v *verdict) {
+func (n *node) addLocks(f *shareRequest, h share.Holder, deliveries []share.Delivery, v *verdict) {
 	f.lockedAt = n.now
 	f.lastReservation = n.lastReservation
-	settings := ShareGroups[f.Group]
+	settings := shareSettings[f.group]
 	f.locks = map[job]*lock{}
-	for _, d := range f.deliveries {
-		if slices.ContainsFunc(d.Locked, func(r Range) bool { return r.Deliveries > settings.DeliveryLimit }) {
-			n.violated("share group %d exceeds its limit of deliveries in partition %d: %v", f.Group, d.Source.Number, d.Locked)
+	for _, d := range deliveries {
+		if slices.ContainsFunc(d.Locked, func(r share.Range) bool { return r.Deliveries > settings.DeliveryLimit }) {
+			n.violated("share group %d exceeds its limit of deliveries in partition %d: %v", f.group, d.Partition, d.Locked)
 		}
-		for _, j := range jobsIn(f.Group, d.Source.Number, d.Locked) {
+		for _, j := range jobsIn(f.group, d.Partition, d.Locked) {
 			n.endLocks(j, func(l *lock) bool { return n.now >= l.until })
-			l := &lock{holder: f.holder, until: n.now + settings.Lock, rivals: slices.Clone(n.locks[j])}
+			l := &lock{holder: h, until: n.now + settings.Lock, rivals: slices.Clone(n.locks[j])}
 			for _, rival := range l.rivals {
 				rival.rivals = append(rival.rivals, l)
 			}
 			n.locks[j], f.locks[j] = append(n.locks[j], l), l
 			n.attempts[j]++
-			if f.holder.Receipts {
-				n.reserve(v, j, f.holder.Name, l.until)
+			if f.receipts {
+				n.reserve(v, j, h.Name, l.until)
 			}
 		}
 	}
@@ -123,18 +177,17 @@ func (n *node) endLocks(j job, matches func(*lock) bool) {
 }
 
 // settleLocks ends the locks of a request on the offsets that its holder does not get.
-func (n *node) settleLocks(f *fetch) *verdict {
-	v := &verdict{}
-	for _, d := range f.deliveries {
-		found := jobsIn(f.Group, d.Source.Number, d.Found)
-		for _, j := range jobsIn(f.Group, d.Source.Number, d.Locked) {
+func (n *node) settleLocks(f *shareRequest, deliveries []share.Delivery, v *verdict) {
+	for _, d := range deliveries {
+		found := jobsIn(f.group, d.Partition, d.Found)
+		for _, j := range jobsIn(f.group, d.Partition, d.Locked) {
 			l := f.locks[j]
 			if slices.Contains(found, j) || n.now >= l.until || !slices.Contains(n.locks[j], l) {
 				continue
 			}
 			n.endLocks(j, func(o *lock) bool { return o == l })
-			if f.holder.Receipts { // the lock comes back if the change fails, so the attempt may still count
-				n.reserve(v, j, f.holder.Name, 0)
+			if f.receipts { // the lock comes back if the change fails, so the attempt may still count
+				n.reserve(v, j, l.holder.Name, 0)
 			} else {
 				n.attempts[j]--
 			}
@@ -145,19 +198,20 @@ func (n *node) settleLocks(f *fetch) *verdict {
 			}
 		}
 	}
-	return v
 }
 
-// deliver checks the records that a request has found, and returns them.
-func (n *node) deliver(f *fetch) (got []job) {
-	for _, d := range f.deliveries {
-		got = append(got, jobsIn(f.Group, d.Source.Number, d.Found)...)
-	}
+// deliver checks the records of a partition in a response, and returns their jobs.
+func (n *node) deliver(f *shareRequest, partition uint32, locked []share.Range, framed []byte) []job {
+	got := jobsIn(f.group, partition, locked)
+	n.checkDelivered(got, framed)
 	for _, j := range got {
 		if at := n.jobs[j].doneAt; at != 0 && at < f.began {
 			n.violated("node %d delivers %v, which was done before the request", n.id, j)
 		}
 		l := f.locks[j]
+		if l == nil {
+			n.violated("node %d delivers %v without a lock", n.id, j)
+		}
 		if i := slices.IndexFunc(l.rivals, func(o *lock) bool { return o.delivered }); i >= 0 {
 			n.violated("%v has two holders on node %d: %v and %v", j, n.id, l.rivals[i].holder, l.holder)
 		}
@@ -168,52 +222,77 @@ func (n *node) deliver(f *fetch) (got []job) {
 	return got
 }
 
-// applied returns the acknowledgements of a request that the machine has not refused.
-func (r *AckRequest) applied() *AckRequest {
-	acks := slices.DeleteFunc(slices.Clone(r.Acks), func(a Acks) bool { return a.Refused })
-	if r.Atomic && len(acks) < len(r.Acks) {
-		acks = nil
+// checkDelivered checks that the batches of a response have the record of each job, and that the group may see it.
+func (n *node) checkDelivered(jobs []job, framed []byte) {
+	if len(jobs) == 0 || !n.modelled() {
+		return
 	}
-	return &AckRequest{Group: r.Group, Acks: acks}
-}
-
-// ignores reports whether the machine has ignored the acknowledgement of a job, because the job was done.
-func (r *AckRequest) ignores(j job) bool {
-	return !r.Atomic && slices.ContainsFunc(r.Acks, func(a Acks) bool { return a.Partition == j.partition && j.offset < a.Start })
+	p, names := n.world.known(jobs[0].partition), map[uint64]string{}
+	for len(framed) > 0 {
+		b, rest, err := batch.ParseFrame(framed)
+		records, malformed := p.decode(b.Body, b.Offset)
+		if err != nil || malformed != nil || b.Checksum != batch.Checksum(b.Body) {
+			n.violated("node %d delivers a damaged batch for %v: %v", n.id, jobs[0], cmp.Or(err, malformed))
+		}
+		for _, r := range records {
+			names[r.offset] = r.name
+		}
+		framed = rest
+	}
+	for _, j := range jobs {
+		r := p.at(j.offset)
+		if r == nil || r.name != names[j.offset] || shareSettings[j.group].Committed && (r.aborted() || r.openAt(n.lastCommitted)) {
+			n.violated("node %d delivers %.20q as %v, which is %v", n.id, names[j.offset], j, r)
+		}
+	}
 }
 
 // applyAcks ends and renews locks, as the machine has just done for a request.
-func (n *node) applyAcks(f *fetch) *verdict {
-	v, applied := &verdict{results: f.results}, f.applied()
-	n.stats.RefusedAcks += len(f.Acks) - len(applied.Acks)
-	own := func(l *lock) bool { return l.holder.Name == f.Holder }
-	for o := Accept; o <= Postpone; o++ {
-		for _, j := range slices.DeleteFunc(applied.jobs(o), f.ignores) {
-			if !slices.ContainsFunc(n.locks[j], own) {
-				restored := f.holder.Receipts && (n.hasReceipt(j, f.holder) || !n.modelled())
-				if !restored {
-					n.violated("node %d lets %s acknowledge %v without a lock", n.id, f.Holder, j)
-				}
-				n.stats.RestoredReceipts++
-			}
-			switch o {
-			case Accept:
-				v.accepted = append(v.accepted, j)
-			case Reject:
-				v.rejected = append(v.rejected, j)
-			case Release, Postpone:
-				n.reserve(v, j, "", n.now+f.leastDelay())
-				if f.leastDelay() > 0 {
-					n.stats.Delays++
-				}
-			case Renew:
-				n.renew(j, own)
-				continue
-			}
-			n.endLocks(j, own)
+func (n *node) applyAcks(f *shareRequest, request *share.AckRequest, v *verdict) {
+	n.note("%d: acknowledges in share group %d: %v", n.id, f.group, f.acks)
+	refused := map[uint32]bool{}
+	for _, a := range request.Acks {
+		if a.Err != nil {
+			refused[a.Partition] = true
 		}
 	}
-	return v
+	n.stats.RefusedAcks += len(refused)
+	if f.receipts && len(refused) > 0 {
+		return
+	}
+	v.results = f.results
+	for _, a := range f.acks {
+		if !refused[a.job.partition] && !f.ignores(a.job) {
+			n.applyAck(f, a, v)
+		}
+	}
+}
+
+func (n *node) applyAck(f *shareRequest, a heldJob, v *verdict) {
+	j := a.job
+	own := func(l *lock) bool { return l.holder.Name == a.holder }
+	if !slices.ContainsFunc(n.locks[j], own) {
+		restored := f.receipts && (n.hasReceipt(j, a.holder) || !n.modelled())
+		if !restored {
+			n.violated("node %d lets %s acknowledge %v without a lock", n.id, a.holder, j)
+		}
+		n.stats.RestoredReceipts++
+	}
+	switch a.outcome {
+	case share.Accept:
+		v.accepted = append(v.accepted, j)
+	case share.Reject:
+		v.rejected = append(v.rejected, j)
+	case share.Release, share.Postpone:
+		n.reserve(v, j, "", n.now+f.leastDelay())
+		if f.leastDelay() > 0 {
+			n.stats.Delays++
+		}
+	case share.Renew:
+		n.renew(j, own)
+		return
+	}
+	n.endLocks(j, own)
 }
 
 // renew renews the last lock of a job that matches.
@@ -221,22 +300,25 @@ func (n *node) renew(j job, matches func(*lock) bool) {
 	n.stats.Renewals++
 	for _, l := range slices.Backward(n.locks[j]) {
 		if matches(l) {
-			l.until = n.now + ShareGroups[j.group].Lock
+			l.until = n.now + shareSettings[j.group].Lock
 			return
 		}
 	}
 }
 
-// checkAcknowledged checks that the log has the acknowledgements of a request that has succeeded.
-func (n *node) checkAcknowledged(f *fetch, v *verdict) {
-	redrivenSince := func(j job) bool { return n.jobs[j].redrivenAt >= f.began }
-	for _, j := range slices.DeleteFunc(slices.Concat(v.accepted, v.rejected), redrivenSince) {
-		if n.jobs[j].outcome == 0 && n.modelled() {
-			n.violated("node %d confirms the acknowledgement of %v, which is not in the log", n.id, j)
+// checkAcknowledged checks that the log has the acknowledgements that a response confirms.
+func (n *node) checkAcknowledged(f *shareRequest, confirmed []heldJob) {
+	for _, a := range confirmed {
+		s := n.jobs[a.job]
+		if s.redrivenAt >= f.began || a.outcome != share.Accept && a.outcome != share.Reject {
+			continue
 		}
-	}
-	for _, j := range slices.DeleteFunc(f.applied().jobs(Accept), redrivenSince) {
-		n.markDone(j, n.jobs[j])
+		if s.outcome == 0 && !f.ignores(a.job) && n.modelled() {
+			n.violated("node %d confirms the acknowledgement of %v, which is not in the log", n.id, a.job)
+		}
+		if a.outcome == share.Accept {
+			n.markDone(a.job, s)
+		}
 	}
 }
 
@@ -254,8 +336,8 @@ func (w *world) addJobs(records []*record) {
 	for _, r := range records {
 		if v := w.verdicts[r.name]; v != nil {
 			w.addRetries(v)
-			w.addOutcomes(v.accepted, Accept)
-			w.addOutcomes(v.rejected, Reject)
+			w.addOutcomes(v.accepted, share.Accept)
+			w.addOutcomes(v.rejected, share.Reject)
 			w.stats.Acceptances += len(v.accepted)
 			w.stats.Rejections += len(v.rejected)
 			if v.results {
@@ -282,7 +364,7 @@ func (w *world) addJobs(records []*record) {
 	}
 }
 
-func (w *world) addOutcomes(jobs []job, o Outcome) {
+func (w *world) addOutcomes(jobs []job, o share.Outcome) {
 	for _, j := range jobs {
 		s := w.jobs[j]
 		if s.outcome != 0 || s.output != "" {
@@ -300,7 +382,7 @@ func (w *world) addOutput(o output) {
 		w.violated("%v has a %s after a %s", o.job, o.kind, s.output)
 	case o.kind == result:
 		w.stats.Results++
-	case s.outcome == Reject || s.outcome == 0 && w.exhausted(o.job):
+	case s.outcome == share.Reject || s.outcome == 0 && w.exhausted(o.job):
 		w.stats.DeadLetters++
 	default:
 		w.violated("%v has a dead letter without a reason: %+v, %d deliveries", o.job, s, w.attempts[o.job])
@@ -311,28 +393,28 @@ func (w *world) addOutput(o output) {
 
 // exhausted reports whether a job may have reached the limit of deliveries.
 func (w *world) exhausted(j job) bool {
-	return w.attempts[j]-w.jobs[j].earlierAttempts >= ShareGroups[j.group].DeliveryLimit
+	return w.attempts[j]-w.jobs[j].earlierAttempts >= shareSettings[j.group].DeliveryLimit
 }
 
-// checkDrained checks all records of a source in which a group has no backlog. listed has its failed offsets.
-func (w *world) checkDrained(group int, source Source, listed []Range) {
-	for _, r := range w.known(source.Number).records[:source.until(group)] {
-		j := job{group, source.Number, r.offset}
+// checkDrained checks all records of a queue in which a group has no backlog. listed has its failed offsets.
+func (w *world) checkDrained(group int, q *coordinator.Queue, listed []api.JobRange) {
+	for _, r := range w.known(q.Partition.Number()).records[:q.End] {
+		j := job{group, q.Partition.Number(), r.offset}
 		s := w.jobs[j]
-		failed := s.outcome == Reject || w.exhausted(j)
+		failed := s.outcome == share.Reject || w.exhausted(j)
 		switch {
-		case s.outcome == Accept || s.output == deadLetter:
-		case s.outcome != Reject && w.mayLack(r):
+		case s.outcome == share.Accept || s.output == deadLetter:
+		case s.outcome != share.Reject && w.mayLack(r):
 			if r.aborted() && w.attempts[j] == 0 {
 				w.stats.SkippedAborts++
 			}
 		case !failed:
 			w.violated("%v is lost after %d deliveries: %v", j, w.attempts[j], r)
-		case ShareGroups[group].DeadLetters:
+		case shareSettings[group].DeadLetters.Topic != "":
 			w.violated("%v is done without its dead letter", j)
 		}
-		isListed := slices.ContainsFunc(listed, func(l Range) bool { return l.First <= j.offset && j.offset < l.End })
-		if s.outcome != Accept && !w.mayLack(r) && !isListed {
+		isListed := slices.ContainsFunc(listed, func(l api.JobRange) bool { return l.First <= j.offset && j.offset <= l.Last })
+		if s.outcome != share.Accept && !w.mayLack(r) && !isListed {
 			w.violated("%v is given up, but not listed as failed", j)
 		}
 		if s.outcome == 0 && w.exhausted(j) {

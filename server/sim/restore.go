@@ -338,7 +338,7 @@ func (w *world) restoreCluster() *node {
 	machine := &node{world: w, disk: vfs.NewMem()}
 	var r restored
 	for done := false; !done; {
-		machine.fault = fault{countdown: pick(rng, 0, 1+rng.IntN(300))}
+		machine.fault = diskFault{countdown: pick(rng, 0, 1+rng.IntN(300))}
 		machine.disk.Inject(machine.inject)
 		var err error
 		r, err = b.restore(b.objects, machine.disk, until)
@@ -355,7 +355,7 @@ func (w *world) restoreCluster() *node {
 	}
 	w.stats.BucketRecoveries++
 	n := w.nodes[cmp.Or(r.Peer.Node(), 1)-1]
-	n.disk, n.fault, n.oldTail = machine.disk, fault{}, nil
+	n.disk, n.fault, n.oldTail = machine.disk, diskFault{}, nil
 	n.last = w.lastCommitted // no entry after the restored ones was the reason for any cleaning
 	return n
 }

@@ -4,7 +4,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/share"
 )
 
 // This file extends the model of share groups by these promises, which hold across changes of leader.
@@ -39,26 +41,26 @@ func (w *world) reservationUpTo(j job, number int) reservation {
 
 // hasReceipt reports whether the log says that a holder has locked a job. It ignores locks that were given back, because a request
 // also gives back locks that never got into the log.
-func (w *world) hasReceipt(j job, h Holder) bool {
+func (w *world) hasReceipt(j job, holder string) bool {
 	for _, r := range slices.Backward(w.jobs[j].reservations) {
 		givenBack := r.holder != "" && r.until == 0
 		if !givenBack {
-			return r.holder == h.Name
+			return r.holder == holder
 		}
 	}
 	return false
 }
 
 // leastDelay returns for how long the records that a request releases are delayed at least.
-func (f *fetch) leastDelay() time.Duration {
-	if f.Delay != nil {
-		return *f.Delay
+func (f *shareRequest) leastDelay() time.Duration {
+	if f.delay != nil {
+		return *f.delay
 	}
-	return ShareGroups[f.Group].Backoff
+	return shareSettings[f.group].Backoff.First
 }
 
 // checkUnreserved checks that a job was free when a request locked it. All earlier changes are committed by now.
-func (n *node) checkUnreserved(f *fetch, j job) {
+func (n *node) checkUnreserved(f *shareRequest, j job) {
 	r := n.reservationUpTo(j, f.lastReservation)
 	if f.lockedAt >= r.until || !n.modelled() {
 		return
@@ -75,30 +77,21 @@ type redrivenJob struct {
 	attempts int
 }
 
-// redrive redrives a random queue again and again, until the faults are over.
+// redrive redrives a random topic again and again, until the faults are over.
 func (n *node) redrive() {
 	if n.faultsOver || n.stopClients {
 		return
 	}
 	n.later(time.Second, n.redrive)
 	rng, sources := n.stream("redrives"), n.sources()
-	if len(sources) == 0 {
+	if len(sources) == 0 || n.leadingTerm() == 0 {
 		return
 	}
-	group := n.firstShareGroup + rng.IntN(activeShareGroups)
-	source := pick(rng, sources...)
-	_ = n.groups.Write(func(g Groups, _ time.Time) statelog.Change { // the next call tries again
-		change, ranges := g.Redrive(group, source)
-		v := &verdict{}
-		for _, j := range jobsIn(group, source.Number, ranges) {
-			v.redriven = append(v.redriven, redrivenJob{j, n.attempts[j]})
-			n.reserve(v, j, "", 0)
-		}
-		n.acknowledging = v
-		return change
+	r := &shareRequest{group: n.firstShareGroup + rng.IntN(activeShareGroups)}
+	query := api.JobQuery{Group: shareGroupName(r.group), Topic: new(pick(rng, sources...)).Topic()}
+	n.serve(r, func(caller *broker.Caller) {
+		_, _ = broker.Call(caller, api.RedriveJobs, query) // the next call tries again
 	})
-	n.acknowledging = nil
-	n.handleReady()
 }
 
 // addRetries records the reservations and the redrives of a committed verdict.
@@ -110,8 +103,8 @@ func (w *world) addRetries(v *verdict) {
 	}
 	for _, r := range v.redriven {
 		s := w.jobs[r.job]
-		failed := s.outcome == Reject || s.outcome == 0 && w.exhausted(r.job)
-		if ShareGroups[r.group].DeadLetters {
+		failed := s.outcome == share.Reject || s.outcome == 0 && w.exhausted(r.job)
+		if shareSettings[r.group].DeadLetters.Topic != "" {
 			failed = s.output == deadLetter
 		}
 		if !failed {

@@ -69,7 +69,7 @@ type remote struct {
 
 // request suspends the running task during a request. effect may be called although the request fails, also much later.
 func (r remote) request(what string, effect func()) error {
-	t := r.running
+	t := r.runningTask()
 	r.stats.BucketRequests++
 	r.pending++
 	rng := r.stream("bucket errors")
@@ -114,21 +114,21 @@ func (r remote) latency() time.Duration {
 }
 
 func (r remote) Put(ctx context.Context, key string, size int64, write func(io.Writer) error) error {
-	r.running.lastPut = key
-	if local := r.running.localDir(); local != nil {
+	r.runningTask().lastPut = key
+	if local := r.runningTask().localDir(); local != nil {
 		return local.Put(ctx, key, size, write)
 	}
-	if n := r.running.node; n != nil && r.plan.bitFlips > 0 && r.stream("bit flips in uploads").chance(30) {
+	if n := r.runningTask().node; n != nil && r.plan.bitFlips > 0 && r.stream("bit flips in uploads").chance(30) {
 		r.after(0, n.flipIfSpare)
 	}
-	r.running.sleep(r.latency()) // the log can change before write reads it
+	r.runningTask().sleep(r.latency()) // the log can change before write reads it
 	data := bytes.NewBuffer(make([]byte, 0, size))
 	if err := write(data); err != nil {
 		return err
 	}
 	r.checkObject(key, data.Bytes())
 	if isTiered(key) {
-		r.running.node.noteVoters()
+		r.runningTask().node.noteVoters()
 	}
 	return r.request("put "+key, func() {
 		r.note("bucket: stores %s", key)
@@ -140,7 +140,7 @@ func (r remote) Put(ctx context.Context, key string, size int64, write func(io.W
 }
 
 func (r remote) Get(ctx context.Context, key string, offset, length int64) (io.ReadCloser, error) {
-	if local := r.running.localDir(); local != nil {
+	if local := r.runningTask().localDir(); local != nil {
 		return local.Get(ctx, key, offset, length)
 	}
 	var body io.ReadCloser
@@ -155,7 +155,7 @@ func (r remote) Get(ctx context.Context, key string, offset, length int64) (io.R
 }
 
 func (r remote) List(ctx context.Context, dir, after string) ([]bucket.Object, error) {
-	if local := r.running.localDir(); local != nil {
+	if local := r.runningTask().localDir(); local != nil {
 		return local.List(ctx, dir, after)
 	}
 	var objects []bucket.Object
@@ -170,19 +170,19 @@ func (r remote) List(ctx context.Context, dir, after string) ([]bucket.Object, e
 	if err != nil {
 		return nil, err
 	}
-	r.running.listed = term
+	r.runningTask().listed = term
 	return objects, nil
 }
 
 func (r remote) Delete(ctx context.Context, keys []string) error {
-	if local := r.running.localDir(); local != nil {
+	if local := r.runningTask().localDir(); local != nil {
 		return local.Delete(ctx, keys)
 	}
 	for _, key := range keys {
 		r.checkDeletion(key)
 	}
 	dir, _, _ := strings.Cut(keys[0], "/")
-	if t := r.running; t.listed > t.term && slices.Contains([]string{"base", "segments", "log"}, dir) {
+	if t := r.runningTask(); t.listed > t.term && slices.Contains([]string{"base", "segments", "log"}, dir) {
 		r.violated("the leader of term %d deletes %s after a listing in term %d", t.term, keys[0], t.listed)
 	}
 	if rng := r.stream("bucket errors"); rng.chance(r.errors) { // only some of the objects are deleted

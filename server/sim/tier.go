@@ -42,7 +42,9 @@ func (b *bucketService) startTiering() {
 
 // alterTiering changes the tiering of a random topic. Mostly, it turns tiering on.
 func (b *bucketService) alterTiering(rng *stream) {
-	topics := slices.DeleteFunc(listTopics(b.catalog.Reader()), func(t catalog.Topic) bool { return t.Name == offsetsTopic || t.Name == tableTopic })
+	topics := slices.DeleteFunc(listTopics(b.catalog.Reader()), func(t catalog.Topic) bool {
+		return t.Name == offsetsTopic || t.Name == tableTopic || t.Name == fixedTopic
+	})
 	leader, _, ok := b.leader()
 	if !ok || len(topics) == 0 {
 		return
@@ -81,7 +83,7 @@ func (n *node) startTierer() {
 	const period = 100 * time.Millisecond
 	b, u := n.bucket, n.uploader
 	n.cache = b.newCache(nodeView{b.objects, b})
-	b.spawn(n, n.stream("uploaders").between(0, period), func(t *task) {
+	b.spawn(n, n.stream("uploaders").between(0, period), func(t *bucketTask) {
 		t.tiering = true
 		for {
 			t.beginCall()

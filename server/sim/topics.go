@@ -12,6 +12,7 @@ import (
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/history"
 	readpath "github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/server/internal/txn"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -45,6 +46,8 @@ func name(rec *storage.Record) string {
 // partition is what the simulator knows about a partition.
 type partition struct {
 	number     uint32
+	topic      string
+	index      int32             // in its topic
 	records    []*record         // the committed records and holes, without the gaps between imported batches
 	offsets    map[string]uint64 // offset of each record, by name
 	latest     map[string]uint64 // offset of the last record of each key, without open and aborted transactions
@@ -149,6 +152,7 @@ func (w *world) addEntry(e *storage.Entry) error {
 		for _, t := range listTopics(w.catalog.Reader()) {
 			for i, number := range t.Partitions {
 				p := w.known(number)
+				p.topic, p.index = t.Name, int32(i)
 				w.addImport(p, t, i)
 				p.dropping = w.dropping[t.Name]
 				policy, _, _ := w.catalog.Reader().Policy(number)
@@ -200,7 +204,7 @@ func (w *world) addEntry(e *storage.Entry) error {
 func (w *world) addBatch(records []*record, body []byte) error {
 	if batch.Transactional(body) {
 		h, err := batch.ParseHeader(body)
-		w.addTransactional(Producer{h.ProducerID, h.ProducerEpoch}, records)
+		w.addTransactional(txn.Producer{ID: h.ProducerID, Epoch: h.ProducerEpoch}, records)
 		return err
 	}
 	for _, r := range records {
@@ -209,14 +213,24 @@ func (w *world) addBatch(records []*record, body []byte) error {
 	if !batch.Control(body) {
 		return nil
 	}
+	var decided []catalog.Marker
+	var last *decision
+	for _, r := range records { // the node gathers several changes into one batch
+		if d := w.decisions[r.name]; d != nil && d != last {
+			w.addControl(r, d)
+			decided, last = append(decided, d.markers...), d
+		}
+	}
 	markers, err := catalog.Markers(body)
-	w.addControl(records[0], markers)
+	if err == nil && !slices.Equal(markers, decided) {
+		return fmt.Errorf("a batch has the markers %v, but the requests have caused %v", markers, decided)
+	}
 	return err
 }
 
 // decode returns the records of a batch that begins at this offset of the partition.
 func (p *partition) decode(body []byte, offset uint64) (records []*record, err error) {
-	r, err := batch.NewReader(body, offset)
+	r, err := batch.Open(body, offset, storage.MaxDecompressedBytes)
 	for more := err == nil; more; {
 		var rec storage.Record
 		if more, err = r.Next(&rec); more {
@@ -238,8 +252,8 @@ func (c *client) somePartition() *partition {
 		from = c.partitions
 	}
 	p := from[c.rng.IntN(len(from))]
-	if t, _ := c.catalog.Reader().Lookup(offsetsTopic); slices.Contains(t.Partitions, p.number) {
-		return c.known(0) // only consumers use this topic
+	if p.topic == offsetsTopic || p.topic == fixedTopic {
+		return c.known(0) // only groups use these topics
 	}
 	return p
 }
@@ -296,7 +310,7 @@ func (c *client) trim() {
 func (c *client) changeTopics() {
 	change := catalog.Change{Op: catalog.Create, Partitions: uint32(1 + c.rng.IntN(3)), Settings: c.someSettings()}
 	existing := slices.DeleteFunc(listTopics(c.world.catalog.Reader()), func(t catalog.Topic) bool {
-		return t.Name == offsetsTopic || t.Name == tableTopic || t.Name == OutputTopic
+		return t.Name == offsetsTopic || t.Name == tableTopic || t.Name == outputTopic || t.Name == fixedTopic
 	})
 	var topic catalog.Topic
 	if len(existing) > 0 {

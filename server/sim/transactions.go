@@ -3,9 +3,14 @@ package sim
 import (
 	"fmt"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/txn"
+	"github.com/zue-log/zue/storage/batch"
 )
 
 // This file has the model of transactions. It follows the committed markers and batches, and checks each against the request
@@ -14,7 +19,7 @@ import (
 // transaction is a transaction whose first marker is committed.
 type transaction struct {
 	id       *transactionalID
-	producer Producer
+	producer txn.Producer
 	records  []*record
 	offset   uint64 // for its group; 0: none
 	begun    uint64 // index of the entry with its first marker
@@ -36,18 +41,70 @@ func (t *transaction) deadline(elected time.Duration) time.Duration {
 type transactionalID struct {
 	exists bool
 	// The client that owns the id has had the producers from first to current. All others are fenced.
-	first, current Producer
+	first, current txn.Producer
 	timeout        time.Duration
 	offsets        []uint64 // 0, and then the offset of each commit
 	oldest         int      // position of the oldest offset that the group may have
 }
 
 // permits reports whether a request may change the id.
-func (id *transactionalID) permits(r *Request) bool {
-	if r.Op != OpInit {
+func (id *transactionalID) permits(r *txnRequest) bool {
+	if r.Op != opInit {
 		return r.Producer == id.current
 	}
-	return !id.exists || r.Producer == NoProducer || r.Producer.ID == id.first.ID && r.Producer.Epoch >= id.first.Epoch
+	return !id.exists || r.Producer == txn.NoProducer || r.Producer.ID == id.first.ID && r.Producer.Epoch >= id.first.Epoch
+}
+
+// decision is the reason for records of the machine.
+type decision struct {
+	txnRequest
+	next        txn.Producer
+	markers     []catalog.Marker
+	at, elected time.Duration
+}
+
+// currentDecision returns the reason for the change that the running task has just applied, or nil if it cannot concern a transaction.
+func (n *node) currentDecision(control []batch.Record) *decision {
+	if len(control) == 0 || !n.transacts() {
+		return nil
+	}
+	d := &decision{at: n.now, elected: n.elected}
+	switch purpose := n.tasks.running.purpose.(type) {
+	case txnRequest:
+		state, _ := n.machine.Transaction(n.clock(), strconv.Itoa(purpose.ID)) // the change has created the id
+		d.txnRequest, d.next = purpose, state.Producer
+	case backgroundWork:
+		d.Op = opTimeout
+	default:
+		return nil
+	}
+	body := batch.Append(nil, control, 1)
+	batch.MarkControl(body)
+	d.markers, _ = catalog.Markers(body) // addBatch reports a malformed one
+	return d
+}
+
+// checkTimeouts checks, again and again, that a leader takes each transaction for overdue after its timeout. The task that aborts
+// it may stall, so only [world.awaitTimeouts] requires the abort.
+func (n *node) checkTimeouts() {
+	n.later(250*time.Millisecond, n.checkTimeouts)
+	i := slices.IndexFunc(n.open, func(t *transaction) bool { return n.now > t.deadline(n.elected)+rounding })
+	if i < 0 || n.leadingTerm() == 0 {
+		return
+	}
+	t, machine := n.open[i], n.machine
+	id := strconv.Itoa(classicGroupCount + slices.Index(n.ids[:], t.id))
+	n.serve(nil, func(caller *broker.Caller) {
+		loaded := n.coordinator.TransactionStats().IDs > 0 && n.machine == machine
+		if !loaded || slices.Contains(machine.Overdue(n.clock()), id) {
+			return
+		}
+		// The machine may have ended the transaction already. A read waits until that is committed.
+		err := n.coordinator.DescribeTransactions(caller, []string{id})[0].Err
+		if err == nil && n.machine == machine && n.modelled() && t.ended == 0 {
+			n.violated("node %d leaves the transaction of %v open after its timeout", n.id, t.producer)
+		}
+	})
 }
 
 type transactions struct {
@@ -59,7 +116,7 @@ type transactions struct {
 func newTransactions() transactions {
 	t := transactions{decisions: map[string]*decision{}}
 	for i := range t.ids {
-		t.ids[i] = &transactionalID{current: NoProducer, offsets: []uint64{0}}
+		t.ids[i] = &transactionalID{current: txn.NoProducer, offsets: []uint64{0}}
 	}
 	return t
 }
@@ -68,7 +125,7 @@ func newTransactions() transactions {
 func (n *node) modelled() bool { return n.core != nil && n.core.Catalog().Applied() <= n.lastCommitted }
 
 // openOf returns the open transaction that a producer must have in the entry with this index.
-func (w *world) openOf(p Producer, index uint64) *transaction {
+func (w *world) openOf(p txn.Producer, index uint64) *transaction {
 	i := slices.IndexFunc(w.open, func(t *transaction) bool { return t.producer == p })
 	if i < 0 {
 		w.violated("entry %d is outside of a transaction of producer %v", index, p)
@@ -77,7 +134,7 @@ func (w *world) openOf(p Producer, index uint64) *transaction {
 }
 
 // addTransactional records a committed batch of a transaction.
-func (w *world) addTransactional(p Producer, records []*record) {
+func (w *world) addTransactional(p txn.Producer, records []*record) {
 	t := w.openOf(p, records[0].index)
 	t.records = append(t.records, records...)
 	for _, r := range records {
@@ -88,38 +145,34 @@ func (w *world) addTransactional(p Producer, records []*record) {
 	}
 }
 
-// addControl records a committed control batch, which begins with record r.
-func (w *world) addControl(r *record, markers []catalog.Marker) {
-	d := w.decisions[r.name]
-	if d == nil && len(markers) == 0 {
-		return // it has members of a group
-	}
-	w.note("entry %d: %+v: markers %v", r.index, *d, markers)
-	if d.Op == OpTimeout {
-		for _, m := range markers {
-			w.addTimeout(w.openOf(Producer{m.Producer, m.Epoch}, r.index), r.index, d)
+// addControl records the committed control records of a decision, which begin with r.
+func (w *world) addControl(r *record, d *decision) {
+	w.note("entry %d: %+v", r.index, *d)
+	if d.Op == opTimeout {
+		for _, m := range d.markers {
+			w.addTimeout(w.openOf(txn.Producer{ID: m.Producer, Epoch: m.Epoch}, r.index), r.index, d)
 		}
 		return
 	}
-	id := w.ids[d.ID-groups]
-	if !id.permits(&d.Request) {
-		w.violated("a fenced producer has caused entry %d with %+v; the producer is %v", r.index, d.Request, id.current)
+	id := w.ids[d.ID-classicGroupCount]
+	if !id.permits(&d.txnRequest) {
+		w.violated("a fenced producer has caused entry %d with %+v; the producer is %v", r.index, d.txnRequest, id.current)
 	}
 	// The request decides the outcome. If the markers say something else, readers differ from the model.
 	i := slices.IndexFunc(w.open, func(t *transaction) bool { return t.id == id })
-	switch adds := d.Op == OpAdd || d.Op == OpOffset; {
+	switch adds := d.Op == opAdd || d.Op == opOffset; {
 	case adds && i < 0:
 		w.open = append(w.open, &transaction{id: id, producer: d.Producer, offset: d.Offset, begun: r.index, begunAt: d.at})
-	case d.Op == OpOffset:
+	case d.Op == opOffset:
 		w.open[i].offset = d.Offset
-	case d.Op == OpCommit:
+	case d.Op == opCommit:
 		w.addCommit(w.openOf(d.Producer, r.index), r, d)
 	case !adds && i >= 0:
 		w.stats.TxnAborts++
 		w.endTransaction(w.open[i], r.index, true)
 	}
-	if d.Op == OpInit {
-		if d.Producer == NoProducer || !id.exists {
+	if d.Op == opInit {
+		if d.Producer == txn.NoProducer || !id.exists {
 			if d.next.ID == id.current.ID && d.next.Epoch <= id.current.Epoch {
 				w.violated("entry %d gives a new client the producer %v, which does not fence %v", r.index, d.next, id.current)
 			}
@@ -135,6 +188,9 @@ func (w *world) addTimeout(t *transaction, index uint64, d *decision) {
 		w.violated("the transaction of %v is aborted at %v, before its timeout at %v", t.producer, d.at, deadline)
 	}
 	w.stats.TxnTimeouts++
+	if w.room == core.RoomForNone {
+		w.stats.FullTimeouts++
+	}
 	t.id.current.Epoch++
 	w.endTransaction(t, index, true)
 }
@@ -168,7 +224,7 @@ func (w *world) fenceAll(index uint64) {
 		w.endTransaction(w.open[0], index, true)
 	}
 	for _, id := range w.ids {
-		id.first, id.current = NoProducer, NoProducer
+		id.first, id.current = txn.NoProducer, txn.NoProducer
 	}
 }
 

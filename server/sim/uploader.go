@@ -3,11 +3,8 @@ package sim
 import (
 	"context"
 	"errors"
-	"fmt"
-	"iter"
 	"log/slog"
 	"math"
-	"runtime/debug"
 	"slices"
 	"time"
 
@@ -20,14 +17,10 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// task is a coroutine for code that blocks. It runs only while an event waits for it, so runs stay deterministic.
-type task struct {
+// bucketTask is a task that uses the bucket. Its node is nil if it belongs to the other cluster.
+type bucketTask struct {
 	*bucketService
-	id    int
-	node  *node // whose process it belongs to; nil for the other cluster
-	next  func() (struct{}, bool)
-	stop  func()
-	yield func(struct{}) bool
+	*task
 	// term is the term in which the node led when the present call began. listed is the cluster's term at the task's last listing.
 	term, listed uint64
 	began        time.Duration // when the present call began
@@ -37,71 +30,33 @@ type task struct {
 }
 
 // beginCall is called before each call of the uploader.
-func (t *task) beginCall() {
+func (t *bucketTask) beginCall() {
 	t.term, t.began, t.local = uploadNode{t.node}.Term(), t.now, t.node.mount.local
 }
 
 // localDir returns the directory that the task sees in place of the bucket, or nil. For tiering, that can change between any two requests.
 // The backup is not the only copy, so it checks the bucket only before an upload. An unmount during that upload has the same
 // effect as a deleted object, which bucketService.damage covers.
-func (t *task) localDir() store {
+func (t *bucketTask) localDir() store {
 	if t.tiering {
 		return t.node.mount.local
 	}
 	return t.local
 }
 
-// taskEnded is the panic that unwinds a stopped task.
-type taskEnded struct{}
-
 // spawn starts a task after a delay.
-func (b *bucketService) spawn(n *node, delay time.Duration, run func(*task)) {
-	b.spawned++
-	t := &task{bucketService: b, id: b.spawned, node: n}
-	t.next, t.stop = iter.Pull(func(yield func(struct{}) bool) {
-		defer func() {
-			switch v := recover().(type) {
-			case nil, taskEnded:
-			case violation:
-				panic(v)
-			default:
-				panic(fmt.Sprintf("%v\n%s", v, debug.Stack())) // iter.Pull drops the task's stack
-			}
-		}()
-		t.yield = yield
-		run(t)
-	})
-	b.tasks = append(b.tasks, t)
-	t.wakeAfter(delay)
+func (b *bucketService) spawn(n *node, delay time.Duration, run func(*bucketTask)) {
+	t := &bucketTask{bucketService: b}
+	t.task = b.startTask(n, delay, func() { run(t) })
+	t.purpose = t
 }
 
-// wakeAfter continues the task when d has passed, and its process is not paused.
-func (t *task) wakeAfter(d time.Duration) {
-	after := t.after
-	if t.node != nil {
-		after = t.node.later
-	}
-	after(d, func() {
-		t.running = t
-		t.next()
-	})
-}
-
-// suspend returns when the task is woken.
-func (t *task) suspend() {
-	if !t.yield(struct{}{}) {
-		panic(taskEnded{})
-	}
-}
-
-func (t *task) sleep(d time.Duration) {
-	t.wakeAfter(d)
-	t.suspend()
-}
+// runningTask returns the task that is using the bucket.
+func (b *bucketService) runningTask() *bucketTask { return b.tasks.running.purpose.(*bucketTask) }
 
 // killNode ends the task's process, unless it has ended.
-func (t *task) killNode() {
-	if t.faultsOver || !slices.Contains(t.tasks, t) {
+func (t *bucketTask) killNode() {
+	if t.faultsOver || !slices.Contains(t.tasks.all, t.task) {
 		return
 	}
 	t.stats.UploaderDeaths++
@@ -112,30 +67,10 @@ func (t *task) killNode() {
 	}
 }
 
-// stopTasks ends a node's tasks, or the other cluster's task if n is nil.
-func (b *bucketService) stopTasks(n *node) {
-	b.tasks = slices.DeleteFunc(b.tasks, func(t *task) bool {
-		if t.node == n {
-			t.stop()
-		}
-		return t.node == n
-	})
-}
-
-// endTasks ends all tasks, at the end of a run.
-func (w *world) endTasks() {
-	if w.bucket == nil {
-		return
-	}
-	for _, t := range w.bucket.tasks {
-		t.stop()
-	}
-}
-
 // uploadNode implements upload.Node.
 type uploadNode struct{ *node }
 
-func (n uploadNode) Term() uint64             { return stateNode(n).Term() }
+func (n uploadNode) Term() uint64             { return n.leadingTerm() }
 func (n uploadNode) Catalog() *catalog.Reader { return n.core.Catalog() }
 func (n uploadNode) DiskTight() bool          { return n.room != core.RoomForAll }
 
@@ -149,7 +84,7 @@ func (n uploadNode) Damaged(e *storage.CorruptionError) {
 }
 
 func (n uploadNode) Barrier(context.Context) (uint64, error) {
-	t := n.bucket.running
+	t := n.bucket.runningTask()
 	b := &core.Barrier{Tag: func(*core.Barrier) { t.wakeAfter(0) }}
 	n.later(0, func() {
 		n.core.Barrier(b)
@@ -174,7 +109,7 @@ func (n uploadNode) MajoritySawClaim(_ context.Context, serial uint64) bool {
 func (n uploadNode) Partitions() readpath.Reader { return n.reader() }
 
 func (n uploadNode) Append(_ context.Context, a *core.Append) error {
-	t := n.bucket.running
+	t := n.bucket.runningTask()
 	var delay time.Duration
 	rng := n.stream("late objects")
 	if rng.chance(10) { // other nodes may lead in the meantime
@@ -189,7 +124,7 @@ func (n uploadNode) Append(_ context.Context, a *core.Append) error {
 }
 
 func (n uploadNode) Clocks(context.Context) (low, high int64) {
-	n.bucket.running.sleep(n.stream("uploaders").between(0, 10*time.Millisecond))
+	n.bucket.runningTask().sleep(n.stream("uploaders").between(0, 10*time.Millisecond))
 	low, high, _ = n.core.Clocks()
 	return low, high
 }
@@ -213,10 +148,10 @@ func (n *node) startUploader() {
 	rng := n.stream("uploaders")
 	ship := func(ctx context.Context) {
 		u.Ship(ctx, rng.chance(100))
-		b.running.claimIfAsked(ctx, u)
+		b.runningTask().claimIfAsked(ctx, u)
 	}
 	for _, work := range []func(context.Context){ship, u.Maintain, u.Scrub} {
-		b.spawn(n, rng.between(0, u.Period()), func(t *task) {
+		b.spawn(n, rng.between(0, u.Period()), func(t *bucketTask) {
 			for {
 				t.beginCall()
 				work(context.Background())
@@ -229,13 +164,6 @@ func (n *node) startUploader() {
 	}
 	if n.tiers() {
 		n.startTierer()
-	}
-}
-
-func (n *node) stopUploader() {
-	if n.uploader != nil {
-		n.bucket.stopTasks(n)
-		n.uploader = nil
 	}
 }
 
@@ -263,7 +191,7 @@ func (n *node) hold() func() uint64 {
 const otherCluster repository.Cluster = 2
 
 // intrude tries to claim the prefix for another cluster, until it gets an answer. If it wins, an operator soon deletes its head.
-func (t *task) intrude() {
+func (t *bucketTask) intrude() {
 	r := remote{t.bucketService, t.prefix}
 	err := errBucket
 	for ; err != nil && !errors.Is(err, repository.ErrForeign); err = repository.Acquire(context.Background(), r, otherCluster) {

@@ -4,21 +4,58 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strconv"
 	"time"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/catalog"
-	"github.com/zue-log/zue/replication/core"
-	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/replication/planted"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/coordinator"
+	"github.com/zue-log/zue/server/internal/share"
+	"github.com/zue-log/zue/storage/batch"
 )
 
-// This file has the clients of share groups. fetch.go has the server, and queues.go the model.
+// This file has the clients of share groups. queues.go has the model.
 
 const (
 	activeShareGroups = 2
 	workersPerGroup   = 2
 	// poison divides the offsets of the records that all workers release, until the faults are over.
 	poison = 40
+	// outputTopic gets the results and the dead letters. The share groups read all other topics of the clients.
+	outputTopic = "outputs"
 )
+
+// shareSettings has the settings of each share group. The second half replaces the first one if a disaster may have damaged the queues.
+var shareSettings = slices.Repeat([]share.Settings{
+	{
+		Lock: 2 * time.Second, Backoff: share.Backoff{First: 200 * time.Millisecond}, DeliveryLimit: 3, MaxLocks: 50, Committed: true,
+		DeadLetters: share.DeadLetterSettings{Topic: outputTopic},
+	},
+	{Lock: 5 * time.Second, DeliveryLimit: 5, MaxLocks: 200},
+}, 2)
+
+func shareGroupName(number int) string { return "q" + strconv.Itoa(number) }
+
+// settingValues returns the settings of a share group as an operator gives them.
+func settingValues(s share.Settings) map[string]*string {
+	values := map[string]*string{
+		"share.auto.offset.reset":          new("earliest"),
+		"share.record.lock.duration.ms":    millis(s.Lock),
+		"share.retry.backoff.ms":           millis(s.Backoff.First),
+		"share.delivery.count.limit":       new(strconv.Itoa(s.DeliveryLimit)),
+		"share.partition.max.record.locks": new(strconv.Itoa(s.MaxLocks)),
+	}
+	if s.Committed {
+		values["share.isolation.level"] = new("read_committed")
+	}
+	if s.DeadLetters.Topic != "" {
+		values["errors.deadletterqueue.topic.name"] = &s.DeadLetters.Topic
+		values["errors.deadletterqueue.copy.record.enable"] = new("true")
+	}
+	return values
+}
 
 func (w *world) hasQueues() bool { return w.plan.groups == shareGroups }
 
@@ -28,28 +65,55 @@ type shareGroup struct {
 	drained bool // it had no backlog after the faults, so the workers stop
 }
 
-// worker is a client that acknowledges its records, and asks for further ones.
+// worker is a client that acknowledges its records, and asks for further ones. It is a member, as in Kafka's protocol, or uses receipts.
 type worker struct {
 	*client
 	group  *shareGroup
-	holder Holder
-	held   []job
+	holder share.Holder // with receipts, the server chooses a name for each response
+	held   []heldJob
+}
+
+// heldJob is a job that a worker has got.
+type heldJob struct {
+	job     job
+	holder  string
+	outcome share.Outcome // 0: not decided yet
 }
 
 func (w *world) startWorkers() {
 	if !w.hasQueues() {
 		return
 	}
+	w.shareGroups = nil
 	for i := range activeShareGroups {
 		g := &shareGroup{number: w.firstShareGroup + i}
-		for range workersPerGroup {
-			k := &worker{client: w.addWaitingClient(), group: g}
-			w.after(k.rng.between(0, 2*time.Second), k.restart)
-		}
-		auditor := w.addWaitingClient()
-		auditor.afterRequest = func() { w.after(300*time.Millisecond, func() { auditor.audit(g) }) }
-		auditor.done()
+		outputs := catalog.Change{Op: catalog.Create, Name: outputTopic, Partitions: 2}
+		w.setUpGroup(outputs, shareGroupName(g.number), settingValues(shareSettings[g.number]), func() { g.start(w) })
 	}
+}
+
+func (g *shareGroup) start(w *world) {
+	w.shareGroups = append(w.shareGroups, g)
+	for range workersPerGroup {
+		k := &worker{client: w.addWaitingClient(), group: g}
+		w.after(k.rng.between(0, time.Second), k.restart)
+	}
+	auditor := w.addWaitingClient()
+	auditor.afterRequest = func() { w.after(300*time.Millisecond, func() { auditor.audit(g) }) }
+	auditor.done()
+}
+
+// sources returns the partitions that the share groups read.
+func (n *node) sources() (sources []broker.PartitionRef) {
+	for _, t := range listTopics(n.core.Catalog()) {
+		if t.Name == offsetsTopic || t.Name == outputTopic {
+			continue
+		}
+		for i := range t.Partitions {
+			sources = append(sources, broker.Topic(t).Partition(i))
+		}
+	}
+	return sources
 }
 
 func (w *world) addWaitingClient() *client {
@@ -58,15 +122,16 @@ func (w *world) addWaitingClient() *client {
 	return c
 }
 
-// fetchAtOnce serves a new worker of each group, which dies with its records. It is the first event of a frozen leader that wakes up:
+// fetchAfterPause serves a new worker of each group, which dies with its records. It is the first event of a frozen leader that wakes up:
 // after any append of that leader, a delivery would fail even without a barrier.
-func (n *node) fetchAtOnce() {
-	for i := range activeShareGroups {
-		f := &fetch{node: n, began: n.count, sources: n.sources(), maxRecords: 5, done: func([]job, error) {}}
-		f.Group, f.holder.Name = n.firstShareGroup+i, fmt.Sprint("w", n.count)
-		f.step()
+func (n *node) fetchAfterPause() {
+	for _, g := range n.shareGroups {
+		r := &shareRequest{group: g.number}
+		n.serveAfter(n.pausedUntil-n.now, r, func(caller *broker.Caller) {
+			r.began = n.count
+			_, _ = n.shareFetch(caller, r, share.Holder{Name: fmt.Sprint("w", n.count)}, 5)
+		})
 	}
-	n.handleReady()
 }
 
 // findLeader mostly makes the client talk to the leader.
@@ -89,51 +154,58 @@ func (c *client) audit(g *shareGroup) {
 	}
 	c.findLeader()
 	c.ask(func(n *node, answer func(func())) {
-		var sources []Source
-		var drained bool
-		var failed [][]Range // for each source
-		err := n.groups.Read(func(m Groups, _ time.Time) {
-			sources = n.sources()
-			for _, s := range sources {
-				failed = append(failed, m.Failed(g.number, s))
-			}
-			drained = len(sources) > 0 && !slices.ContainsFunc(sources, func(s Source) bool { return !m.Drained(g.number, s) })
-		}, func(err error) {
-			if err == nil && drained && n.modelled() {
-				g.drained = true
-				for i, s := range sources {
-					c.checkDrained(g.number, s, failed[i])
-				}
-			}
+		n.serve(nil, func(caller *broker.Caller) {
+			n.auditQueues(caller, g)
 			answer(c.done)
 		})
-		if err != nil { // the workers load the machine
-			answer(c.done)
-		}
 	}, c.done)
+}
+
+// auditQueues checks all records of a group, unless it has a backlog or a request fails.
+func (n *node) auditQueues(caller *broker.Caller, g *shareGroup) {
+	var queues []coordinator.Queue
+	for _, p := range n.sources() {
+		queues = append(queues, coordinator.Queue{Partition: p})
+	}
+	name, redrives := shareGroupName(g.number), n.stats.Redrives
+	err := n.coordinator.Queues(caller, name, queues)
+	busy := func(q coordinator.Queue) bool { return !q.Exists || q.Backlog > 0 }
+	if err != nil || len(queues) == 0 || len(queues) != len(n.sources()) || slices.ContainsFunc(queues, busy) {
+		return
+	}
+	failed, err := broker.Call(caller, api.ListFailedJobs, api.JobQuery{Group: name})
+	if err != nil || n.stats.Redrives != redrives || !n.modelled() {
+		return
+	}
+	g.drained = true
+	for _, q := range queues {
+		var listed []api.JobRange
+		for _, p := range failed.Jobs.Partitions {
+			if p.Topic == q.Partition.Topic() && p.Partition == q.Partition.Index() {
+				listed = p.Ranges
+			}
+		}
+		n.checkDrained(g.number, &q, listed)
+	}
 }
 
 // restart continues with a new name, and without records.
 func (k *worker) restart() {
-	k.holder, k.held = Holder{Name: fmt.Sprint("w", k.id, ".", k.count), Receipts: k.rng.IntN(2) == 0}, nil
+	k.holder, k.held = share.Holder{Name: fmt.Sprint("w", k.id, ".", k.count), Receipts: k.rng.IntN(2) == 0}, nil
 	k.next()
 }
 
 func (k *worker) next() {
-	_, ready := k.catalog.Reader().Lookup(OutputTopic)
 	switch {
 	case k.gone || k.group.drained:
 		k.waiting = false
-	case !ready:
-		outputs := catalog.Change{Op: catalog.Create, Name: OutputTopic, Partitions: 2}
-		k.ask(func(n *node, answer func(func())) {
-			n.append(core.NewChanges(statelog.Creation(offsetsTopic), outputs), func(*core.Append) { answer(k.retry) })
-		}, k.retry)
+	case k.faultsOver && k.holder.Receipts && len(k.held) == 0: // a member drains all topics at once
+		k.restart()
 	case k.rng.chance(40): // it dies
 		k.endSession()
 		k.after(k.rng.between(0, time.Second), k.restart)
 	case k.rng.chance(40): // it hangs
-		k.after(k.rng.between(0, 3*ShareGroups[k.group.number].Lock/2), k.fetch)
+		k.after(k.rng.between(0, 3*shareSettings[k.group.number].Lock/2), k.fetch)
 	default:
 		k.fetch()
 	}
@@ -143,7 +215,9 @@ func (k *worker) next() {
 func (k *worker) endSession() {
 	n, h := k.node(), k.holder
 	if !h.Receipts && k.rng.IntN(3) == 0 {
-		n.later(k.rng.between(0, k.plan.delay), func() { n.endSession(k.group.number, h) })
+		n.later(k.rng.between(0, k.plan.delay), func() {
+			n.serve(nil, func(*broker.Caller) { n.coordinator.EndShareSession(shareGroupName(k.group.number), h) })
+		})
 	}
 	k.holder.Session++
 }
@@ -156,60 +230,157 @@ func (k *worker) retry() {
 }
 
 func (k *worker) fetch() {
-	f := &fetch{holder: k.holder, maxRecords: 1 + k.rng.IntN(1+k.rng.IntN(40)), results: k.rng.IntN(3) == 0}
-	f.AckRequest = AckRequest{Group: k.group.number, Holder: k.holder.Name, Acks: k.decide(), Atomic: f.results}
-	if k.holder.Receipts && k.rng.IntN(3) == 0 {
-		f.Delay = new(k.rng.between(0, 3*time.Second))
+	holder := k.holder
+	r := &shareRequest{group: k.group.number, receipts: holder.Receipts, acks: k.decide(), results: holder.Receipts && k.rng.IntN(3) > 0}
+	if holder.Receipts && k.rng.IntN(3) == 0 {
+		r.delay = new(k.rng.between(0, 3*time.Second))
 	}
-	pause := 300 * time.Millisecond
+	maxRecords, pause := 1+k.rng.IntN(1+k.rng.IntN(40)), 300*time.Millisecond
 	if k.faultsOver {
-		f.maxRecords, pause = 100, 100*time.Millisecond
+		maxRecords, pause = 100, 100*time.Millisecond
+	}
+	if holder.Receipts { // it needs two requests for each job
+		pause /= 2
 	}
 	k.ask(func(n *node, answer func(func())) {
-		f.done = func(got []job, err error) {
-			k.note("%d: answers %v of share group %d: %v, %v, %v", n.id, f.holder, f.Group, f.Acks, f.deliveries, err)
+		r.began = n.count
+		n.serve(r, func(caller *broker.Caller) {
+			var held []heldJob
+			var err error
+			switch {
+			case !holder.Receipts:
+				held, err = n.shareFetch(caller, r, holder, maxRecords)
+			case len(r.acks) > 0:
+				held, err = n.acknowledgeReceipts(caller, r)
+			default:
+				held, err = n.receive(caller, r, maxRecords)
+			}
+			k.note("%d: answers %v of share group %d: %d jobs, %v", n.id, holder, r.group, len(held), err)
 			if err != nil {
 				answer(k.retry)
 				return
 			}
 			answer(func() {
-				k.held = append(f.applied().jobs(Renew), got...)
+				k.held = held
 				k.after(k.rng.between(0, pause), k.next)
 			})
-		}
-		f.serve(n)
+		})
 	}, k.retry)
 }
 
-// decide returns the acknowledgements for the worker's records. It leaves out a few, whose locks then expire.
-func (k *worker) decide() (all []Acks) {
-	slices.SortFunc(k.held, func(a, b job) int {
-		return cmp.Or(cmp.Compare(a.partition, b.partition), cmp.Compare(a.offset, b.offset))
-	})
-	k.held = slices.Compact(k.held)
-	for _, j := range k.held {
-		outcome := Accept
-		switch {
-		case k.rng.chance(60):
-			continue
-		case j.offset%poison == 0 && !k.faultsOver || k.rng.chance(15):
-			outcome = Release
-		case k.rng.chance(20):
-			outcome = Reject
-		case k.rng.chance(10):
-			outcome = Renew
-		case k.holder.Receipts && k.rng.chance(30):
-			outcome = Postpone
+// shareFetch passes the request of a member to the coordinator, checks the response, and returns the jobs that the member now holds.
+func (n *node) shareFetch(caller *broker.Caller, r *shareRequest, h share.Holder, maxRecords int) (held []heldJob, err error) {
+	f := coordinator.ShareFetch{Group: shareGroupName(r.group), Holder: h, Acks: ackRanges(r.acks), MaxRecords: maxRecords, MaxBytes: 1 << 20}
+	if rng := n.stream("short fetches"); rng.chance(5) {
+		f.MaxBytes = 1 + rng.IntN(500)
+	}
+	sources := n.sources()
+	for _, i := range n.stream("order of fetches").Perm(len(sources)) {
+		f.Partitions = append(f.Partitions, coordinator.SharePartition{Ref: sources[i]})
+	}
+	err = n.coordinator.ShareFetch(caller, &f)
+	confirmed := slices.Clone(r.acks)
+	for _, acks := range f.Acks {
+		confirmed = slices.DeleteFunc(confirmed, func(a heldJob) bool { return acks.Err != nil && a.job.partition == acks.Partition.Number() })
+	}
+	n.checkAcknowledged(r, confirmed)
+	held = renewed(confirmed)
+	for _, p := range f.Partitions {
+		for _, j := range n.deliver(r, p.Ref.Number(), p.Locked, p.Batches) {
+			held = append(held, heldJob{job: j, holder: h.Name})
 		}
-		if len(all) == 0 || all[len(all)-1].Partition != j.partition {
-			all = append(all, Acks{Partition: j.partition})
+	}
+	return held, err
+}
+
+// ackRanges returns sorted acknowledgements in the form of Kafka's protocol.
+func ackRanges(jobs []heldJob) (all []coordinator.ShareAcks) {
+	for _, a := range jobs {
+		if len(all) == 0 || all[len(all)-1].Partition.Number() != a.job.partition {
+			all = append(all, coordinator.ShareAcks{Partition: broker.Numbered(a.job.partition)})
 		}
 		acks := &all[len(all)-1]
-		if last := len(acks.List) - 1; last >= 0 && acks.List[last].End == j.offset && acks.List[last].Outcome == outcome {
+		if last := len(acks.List) - 1; last >= 0 && acks.List[last].End == a.job.offset && acks.List[last].Outcome == a.outcome {
 			acks.List[last].End++
 		} else {
-			acks.List = append(acks.List, Ack{j.offset, j.offset + 1, outcome})
+			acks.List = append(acks.List, share.Ack{First: a.job.offset, End: a.job.offset + 1, Outcome: a.outcome})
 		}
 	}
 	return all
+}
+
+// renewed returns the jobs that a worker still holds after these acknowledgements.
+func renewed(acks []heldJob) []heldJob {
+	return slices.DeleteFunc(slices.Clone(acks), func(a heldJob) bool { return a.outcome != share.Renew })
+}
+
+// receive is like shareFetch, for a worker that asks for receipts from one topic.
+func (n *node) receive(caller *broker.Caller, r *shareRequest, maxRecords int) (held []heldJob, err error) {
+	topic := catalog.Default // it has the most records
+	if rng, sources := n.stream("order of fetches"), n.sources(); len(sources) > 0 && rng.IntN(2) == 0 {
+		topic = sources[rng.IntN(len(sources))].Topic()
+	}
+	got, err := n.coordinator.Receive(caller, coordinator.Receive{Group: shareGroupName(r.group), Topic: topic, MaxRecords: maxRecords})
+	for _, p := range got.Partitions {
+		for _, j := range n.deliver(r, p.Number, p.Locked, p.Batches) {
+			held = append(held, heldJob{job: j, holder: got.Holder})
+		}
+	}
+	return held, err
+}
+
+// acknowledgeReceipts is like shareFetch, for a worker that returns its receipts.
+func (n *node) acknowledgeReceipts(caller *broker.Caller, r *shareRequest) (held []heldJob, err error) {
+	request := coordinator.Acknowledgement{Group: shareGroupName(r.group), Delay: r.delay}
+	var results []batch.Record
+	for _, a := range r.acks {
+		receipt := coordinator.Receipt{Holder: a.holder, Partition: a.job.partition, Offset: a.job.offset}
+		request.Outcomes = append(request.Outcomes, coordinator.ReceiptOutcome{Receipt: receipt, Outcome: a.outcome})
+		if r.results && a.outcome == share.Accept {
+			results = append(results, batch.Record{Value: fmt.Appendf(nil, resultFormat, r.group, a.job.partition, a.job.offset)})
+		}
+	}
+	if len(results) > 0 {
+		outputs, _ := n.catalog.Reader().Lookup(outputTopic) // it is created before the workers start
+		body := batch.Append(nil, results, n.clock().UnixMilli())
+		request.Appends = []coordinator.Batch{{Partition: pick(n.stream("results"), outputs.Partitions...), Body: body, Checksum: batch.Checksum(body)}}
+	}
+	if planted.Bug("delay ignored") {
+		request.Delay = nil
+	}
+	if planted.Bug("results left out") {
+		request.Appends = nil
+	}
+	response, err := n.coordinator.Acknowledge(caller, request)
+	if err != nil || len(response.Invalid) > 0 {
+		return nil, err
+	}
+	n.checkAcknowledged(r, r.acks)
+	return renewed(r.acks), nil
+}
+
+// decide returns the acknowledgements for the worker's records. It leaves out a few, whose locks then expire.
+func (k *worker) decide() (acks []heldJob) {
+	slices.SortFunc(k.held, func(a, b heldJob) int {
+		return cmp.Or(cmp.Compare(a.job.partition, b.job.partition), cmp.Compare(a.job.offset, b.job.offset))
+	})
+	k.held = slices.CompactFunc(k.held, func(a, b heldJob) bool { return a.job == b.job })
+	for _, a := range k.held {
+		switch {
+		case k.rng.chance(60):
+			continue
+		case a.job.offset%poison == 0 && !k.faultsOver || k.rng.chance(15):
+			a.outcome = share.Release
+		case k.rng.chance(20):
+			a.outcome = share.Reject
+		case k.rng.chance(10):
+			a.outcome = share.Renew
+		case k.holder.Receipts && k.rng.chance(30):
+			a.outcome = share.Postpone
+		default:
+			a.outcome = share.Accept
+		}
+		acks = append(acks, a)
+	}
+	return acks
 }

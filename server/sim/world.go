@@ -24,8 +24,6 @@ type Options struct {
 	Duration time.Duration
 	// Log gets a line for each event. Default: no log.
 	Log io.Writer
-	// NewGroups returns an empty machine of groups and transactions. Default: the runs have neither.
-	NewGroups func(MachineConfig) Groups
 }
 
 // violation is a broken promise that a run has found.
@@ -48,6 +46,7 @@ type world struct {
 	count   uint64  // number of events
 	trace   uint64
 	stats   Stats
+	tasks   taskList
 
 	nodes       []*node                 // by id, from 1
 	blocked     map[[2]core.NodeID]bool // from and to: messages between these nodes are lost
@@ -62,6 +61,12 @@ type world struct {
 
 	checker
 	queueHistory
+}
+
+func newWorld(o Options) *world {
+	w := &world{opts: o, streams: map[string]*stream{}, blocked: map[[2]core.NodeID]bool{}, producers: map[int64]bool{}}
+	w.checker, w.queueHistory, w.originals = newChecker(), newQueueHistory(), map[string]source{}
+	return w
 }
 
 // event is a function call at a simulated time.
@@ -105,8 +110,7 @@ func Run(o Options) (r Result, err error) {
 	before := rand.Reader
 	rand.Reader = newSource(o.Seed, "elections") // raft draws its election timeouts from it
 	defer func() { rand.Reader = before }()
-	w := &world{opts: o, streams: map[string]*stream{}, blocked: map[[2]core.NodeID]bool{}, producers: map[int64]bool{}}
-	w.checker, w.queueHistory, w.originals = newChecker(), newQueueHistory(), map[string]source{}
+	w := newWorld(o)
 	defer func() {
 		r = Result{w.trace, w.stats}
 		w.endTasks()
@@ -181,7 +185,7 @@ func (w *world) converge() {
 	w.faultsOver = true
 	clear(w.blocked)
 	for _, n := range w.nodes {
-		n.fault = fault{}
+		n.fault = diskFault{}
 		n.pausedUntil = 0
 	}
 	const timeout = 120 * time.Second

@@ -27,7 +27,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/zue-log/zue/internal/program"
-	"github.com/zue-log/zue/server/groupsim"
 	"github.com/zue-log/zue/server/sim"
 )
 
@@ -105,7 +104,7 @@ func (o *options) simulate(seed uint64, log io.Writer) (sim.Result, error) {
 		os.Exit(program.ExitFailed)
 	})
 	defer timer.Stop()
-	return sim.Run(sim.Options{Seed: seed, Profile: o.profile, Nodes: o.nodes, Duration: o.duration, Log: log, NewGroups: groupsim.New})
+	return sim.Run(sim.Options{Seed: seed, Profile: o.profile, Nodes: o.nodes, Duration: o.duration, Log: log})
 }
 
 // runOne runs one seed.

@@ -90,7 +90,7 @@ func (c *Caller) checkBatch(a *Append, b *Batch, listed int) error {
 	if err := c.Meter.ReserveBatch(batch.DecompressedSize(b.Body, storage.MaxDecompressedBytes)); err != nil {
 		return err
 	}
-	rules, f := rulesOf(&policy, time.Now().UnixMilli()), batch.Framed{Body: b.Body, Checksum: b.Checksum}
+	rules, f := rulesOf(&policy, c.broker.Scheduler.Now().UnixMilli()), batch.Framed{Body: b.Body, Checksum: b.Checksum}
 	rules.Lenient, rules.Imported, rules.Transactional, rules.MaxListed = a.Lenient || a.Imported, a.Imported, a.transactional, listed
 	if b.MaxTimestamp, err = f.Admit(rules); err != nil {
 		return c.broker.Fault(fmt.Errorf("append batch: %w", err))

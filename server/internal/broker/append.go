@@ -7,9 +7,9 @@ import (
 	"sync/atomic"
 
 	"github.com/zue-log/zue/net/api"
-	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/gather"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage"
@@ -156,14 +156,14 @@ func (e *entry) fill(batches []Batch, sender catalog.Owner) {
 }
 
 // next returns when the client will append again.
-func (a *Append) next() replication.Next {
+func (a *Append) next() gather.Next {
 	switch {
 	case a.Last && a.Alone:
-		return replication.NextWhenDone
+		return gather.NextWhenDone
 	case a.Last:
-		return replication.NextUnknown
+		return gather.NextUnknown
 	}
-	return replication.NextAtOnce
+	return gather.NextAtOnce
 }
 
 // sender returns the owner of the caller's producer ids. All keys are one owner, together with clients that have not logged in.
@@ -191,7 +191,7 @@ type entry struct {
 
 	// Callbacks for the node. They are allocated once, because entries are reused.
 	onBatches func(*core.Append)
-	onRecords replication.Done
+	onRecords gather.Done
 }
 
 var entries sync.Pool

@@ -19,6 +19,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/replication/scheduler"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/cluster"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -32,11 +33,13 @@ type Options struct {
 	Log     *storage.Log
 	Dir     string             // of Log
 	Sync    storage.SyncPolicy // of Log
-	Node    *replication.Node
-	Cluster *cluster.Cluster
+	Node    Node
+	Cluster Cluster
 	Keys    *auth.Keyring
 	Users   *auth.Store
 	Limits  *limit.Limits
+	// Scheduler runs the coordinator, and the waits of the broker that the simulator reaches.
+	Scheduler scheduler.Scheduler
 	// Describe adds what only the broker's owner knows to a status.
 	Describe func(*api.Status)
 	// SettingUp reports whether the owner has yet to create the users and topics that the node should start with.
@@ -80,7 +83,7 @@ func New(o Options) *Broker {
 	b.handleTopicChanges()
 	b.handleUsers()
 	b.handleCluster()
-	b.tasks.Go(b.logOutages)
+	o.Scheduler.Go(&b.tasks, b.logOutages)
 	if o.ScrubInterval > 0 {
 		b.tasks.Go(b.scrubRegularly)
 	}
@@ -225,13 +228,13 @@ const leaderPoll = 20 * time.Millisecond
 // AwaitLeader calls do, and repeats that for up to 3 s while it fails with a fault of kind NotLeader, after which nothing has changed.
 // So the client of a request that goes to the leader does not notice an election.
 func (c *Caller) AwaitLeader(do func() error) error {
-	taken := c.Meter.Taken()
-	for began := time.Now(); ; c.Meter.Keep(taken) {
+	taken, clock := c.Meter.Taken(), c.broker.Scheduler
+	for began := clock.Now(); ; c.Meter.Keep(taken) {
 		err := do()
 		if !errors.Is(err, fault.NotLeader) {
 			return err
 		}
-		if time.Since(began) >= leaderlessAfter || limit.Sleep(c.broker.Limits.Stopping, leaderPoll) != nil {
+		if clock.Now().Sub(began) >= leaderlessAfter || clock.Sleep(c.broker.Limits.Stopping, leaderPoll) != nil {
 			return fault.New(fault.NotLeader, "this node reaches no leader: retry, or try another node")
 		}
 	}

@@ -15,7 +15,6 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/fault"
-	"github.com/zue-log/zue/server/internal/limit"
 )
 
 // An outage is a time in which a node refuses or fails appends for a reason that is not the client's. The state of the node shows
@@ -175,7 +174,7 @@ func (b *Broker) logOutages() {
 	for r := range episodes {
 		episodes[r] = Episode{Began: "appends fail", Ended: "appends no longer fail"}
 	}
-	for limit.Sleep(b.Limits.Stopping, outageInterval) == nil {
+	for b.Scheduler.Sleep(b.Limits.Stopping, outageInterval) == nil {
 		for r, st := range b.refusalStatus() {
 			episodes[r].Log(b.Logger, st.Problem, "reason", st.Reason, "failed_since_start", st.Count)
 		}

@@ -45,9 +45,10 @@ func (c *Caller) retry(err error) bool {
 		return false
 	}
 	c.repaired = true
-	deadline := time.Now().Add(repairTimeout)
-	for c.broker.Node.Damage() > 0 && time.Now().Before(deadline) {
-		if limit.Sleep(c.broker.Limits.Stopping, repairPoll) != nil {
+	clock := c.broker.Scheduler
+	deadline := clock.Now().Add(repairTimeout)
+	for c.broker.Node.Damage() > 0 && clock.Now().Before(deadline) {
+		if clock.Sleep(c.broker.Limits.Stopping, repairPoll) != nil {
 			return false
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/assignor"
 	"github.com/zue-log/zue/server/internal/broker"
@@ -29,6 +30,9 @@ func (c *Coordinator) ConsumerHeartbeat(caller *broker.Caller, group string, r *
 		return a, err
 	}
 	r.Owner, r.User, r.TopicsVersion = caller.Meter.Owner(), caller.User().Name, c.node.Catalog().TopicsVersion()
+	if planted.Bug("new topics ignored") {
+		r.TopicsVersion = 1
+	}
 	r.CheckTopic = func(name string) error { return caller.CheckTopic(api.RightDescribe, name) }
 	leaves := r.Epoch < groups.JoinEpoch
 	// Each step asks this under the machine's lock, so no newer heartbeat can come between the check and the step.

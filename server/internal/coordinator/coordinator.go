@@ -1,5 +1,7 @@
 // Package coordinator runs the machine of consumer groups and transactions on the leader. Each of its requests takes a [broker.Caller], and
 // checks the caller's rights. Its errors are faults, or errors of the connection's writes.
+//
+// The simulator runs this package, so all time, goroutines and waits come from the scheduler: see docs/internals/simulated-server.md.
 package coordinator
 
 import (
@@ -12,7 +14,8 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/replication/planted"
+	"github.com/zue-log/zue/replication/scheduler"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -29,18 +32,21 @@ const (
 	maxExpiryInterval = time.Minute
 )
 
-// Options configure a [Coordinator]. All fields are required.
+// Options configure a [Coordinator]. All fields but Observer are required.
 type Options struct {
 	// OffsetsRetention is how long the offsets of an unused group stay, and TransactionalIDRetention how long an unused id does.
 	OffsetsRetention, TransactionalIDRetention time.Duration
 	// MaxTransactionTimeout is the longest timeout that a producer can have.
 	MaxTransactionTimeout time.Duration
+	// Observer is set only by the simulator.
+	Observer Observer
 }
 
 // Coordinator coordinates all groups and transactions while its node leads. Its methods may be called concurrently.
 type Coordinator struct {
 	broker    *broker.Broker
-	node      *replication.Node
+	node      broker.Node
+	scheduler scheduler.Scheduler
 	limits    *limit.Limits
 	logger    *slog.Logger
 	runner    *statelog.Runner[*txn.Machine]
@@ -59,29 +65,37 @@ type Coordinator struct {
 }
 
 // New starts a coordinator. The caller must call Wait.
-func New(b *broker.Broker, node *replication.Node, o Options) *Coordinator {
-	c := &Coordinator{broker: b, node: node, limits: b.Limits, logger: b.Logger, options: o, drops: newDropReport()}
-	c.runner = statelog.StartRunner(b.Limits.Stopping, node, wire.OffsetsTopic, c.newMachine, b.Logger)
+func New(b *broker.Broker, o Options) *Coordinator {
+	if o.Observer == nil {
+		o.Observer = noObserver{}
+	}
+	c := &Coordinator{broker: b, node: b.Node, scheduler: b.Scheduler, limits: b.Limits, logger: b.Logger, options: o, drops: newDropReport()}
+	c.runner = statelog.StartRunner(b.Limits.Stopping, b.Node, b.Scheduler, wire.OffsetsTopic, c.newMachine, b.Logger)
 	c.handleOverview()
 	c.handleSettings()
 	c.handleQueues()
 	c.handleFailedJobs()
 	c.handleTransactions()
-	c.tasks.Go(c.maintain)
-	c.tasks.Go(c.writeDeadLetters)
-	c.tasks.Go(c.watchDrops)
-	c.tasks.Go(c.recordLags)
-	c.tasks.Go(c.abortOverdue)
+	c.scheduler.Go(&c.tasks, c.maintain)
+	c.scheduler.Go(&c.tasks, c.writeDeadLetters)
+	c.scheduler.Go(&c.tasks, c.watchDrops)
+	c.scheduler.Go(&c.tasks, c.recordLags)
+	c.scheduler.Go(&c.tasks, c.abortOverdue)
 	return c
 }
 
 // Options returns the coordinator's options.
 func (c *Coordinator) Options() Options { return c.options }
 
+func (c *Coordinator) now() time.Time { return c.scheduler.Now() }
+
 func (c *Coordinator) newMachine() *txn.Machine {
 	limits, node := c.limits, c.node
 	if term := node.Term(); term != c.term {
-		c.term, c.elected, c.locks = term, time.Now(), new(share.Locks)
+		c.term, c.elected, c.locks = term, c.now(), new(share.Locks)
+	}
+	if planted.Bug("locks not inherited") {
+		c.locks = new(share.Locks)
 	}
 	m := groups.New(groups.Config{
 		Catalog: c.catalog(),
@@ -90,11 +104,13 @@ func (c *Coordinator) newMachine() *txn.Machine {
 		Dropped: c.drops.add,
 	})
 	low, high := node.Clocks(limits.Stopping)
-	m.SetClock(time.Now(), low, high)
-	return txn.New(m, txn.Config{
+	m.SetClock(c.now(), low, high)
+	machine := txn.New(m, txn.Config{
 		Memory: limit.NewQuota(limits.Plan.Transactions, &limits.Reached.Transactions), Retention: c.options.TransactionalIDRetention,
 		Elected: c.elected, Founding: node.Catalog().Producers().Founding, MayBegin: c.mayBegin,
 	})
+	c.options.Observer.NewMachine(machine)
+	return machine
 }
 
 // mayBegin is [catalog.TransactionReader.MayBegin], and counts the refusals.
@@ -191,14 +207,14 @@ func (c *Coordinator) Memory() (members, offsets int64) {
 func (c *Coordinator) maintain() {
 	var last *txn.Machine // only its address is used
 	var searched time.Time
-	for limit.Sleep(c.limits.Stopping, loadInterval) == nil {
+	for c.scheduler.Sleep(c.limits.Stopping, loadInterval) == nil {
 		// A new machine waits one interval, in which members that its predecessor could not save come back.
 		if m := c.readClock(); m != last {
-			last, searched = m, time.Now()
+			last, searched = m, c.now()
 		}
-		if time.Since(searched) > min(c.options.OffsetsRetention/10, c.options.TransactionalIDRetention/10, maxExpiryInterval) {
+		if c.now().Sub(searched) > min(c.options.OffsetsRetention/10, c.options.TransactionalIDRetention/10, maxExpiryInterval) {
 			c.Expire()
-			searched = time.Now()
+			searched = c.now()
 		}
 	}
 }

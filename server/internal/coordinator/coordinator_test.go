@@ -9,6 +9,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/scheduler"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/share"
@@ -17,7 +18,7 @@ import (
 
 // A machine can be dropped and loaded again between two steps of a request. A step in between must not take the state for empty.
 func TestMissingMachineIsNotAnEmptyState(t *testing.T) {
-	c := &Coordinator{runner: statelog.StartRunner[*txn.Machine](t.Context(), nil, "state", nil, slog.New(slog.DiscardHandler))}
+	c := &Coordinator{runner: statelog.StartRunner[*txn.Machine](t.Context(), nil, scheduler.Goroutines{}, "state", nil, slog.New(slog.DiscardHandler))}
 	t.Cleanup(c.runner.Wait)
 
 	letters, err := c.composeLetters("workers", make([]share.DeadLetter, 1), share.MaxBatchBytes)

@@ -12,7 +12,6 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/groups"
-	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
@@ -240,8 +239,8 @@ var groupSeed = maphash.MakeSeed()
 
 // recordLags adds a sample to the history at each interval, until the server stops.
 func (c *Coordinator) recordLags() {
-	for limit.Sleep(c.limits.Stopping, sampleInterval) == nil {
-		sample := lagsAt{time.Now(), c.largestLags()}
+	for c.scheduler.Sleep(c.limits.Stopping, sampleInterval) == nil {
+		sample := lagsAt{c.now(), c.largestLags()}
 		h := &c.history
 		h.mu.Lock()
 		h.samples = append(slices.Delete(h.samples, 0, max(len(h.samples)+1-maxSamples, 0)), sample)

@@ -52,12 +52,11 @@ func begin[T any](c *Coordinator, caller *broker.Caller, group string, decide fu
 func (p *Pending[T]) Wait(caller *broker.Caller) (none T, err error) {
 	ctx, cancel := caller.Meter.Watch(p.coordinator.broker.Limits.Stopping)
 	defer cancel()
-	select {
-	case err := <-p.done:
-		return p.value, err
-	case <-ctx.Done():
+	err = p.coordinator.scheduler.Await(ctx, p.done)
+	if err != nil && err == ctx.Err() { // the machine may still set the value
 		return none, fault.NotCoordinator
 	}
+	return p.value, err
 }
 
 // Join is [groups.Machine.Join], or a [groups.MixedJoin] for a consumer group. The caller pays for the member.

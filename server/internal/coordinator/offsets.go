@@ -323,7 +323,9 @@ func (c *Coordinator) Expire() {
 	}
 }
 
-// list returns all groups, if this node leads.
+// list returns all groups in the order of their names, if this node leads.
 func (c *Coordinator) list() []groups.Description {
-	return peek(c, func(m *txn.Machine, _ time.Time) []groups.Description { return m.List() })
+	all := peek(c, func(m *txn.Machine, _ time.Time) []groups.Description { return m.List() })
+	slices.SortFunc(all, func(a, b groups.Description) int { return cmp.Compare(a.Name, b.Name) })
+	return all
 }

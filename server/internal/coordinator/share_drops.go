@@ -3,11 +3,11 @@ package coordinator
 import (
 	"cmp"
 	"maps"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/zue-log/zue/replication/statelog"
-	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/share"
 	"github.com/zue-log/zue/server/internal/txn"
 )
@@ -68,8 +68,10 @@ func (c *Coordinator) DroppedJobs() map[string]int {
 
 // watchDrops finds the jobs that expire while no worker runs, and logs all dropped jobs, until the server stops.
 func (c *Coordinator) watchDrops() {
-	for limit.Sleep(c.limits.Stopping, dropInterval) == nil {
-		for _, group := range peek(c, func(m *txn.Machine, _ time.Time) []string { return m.Shares.Names() }) {
+	for c.scheduler.Sleep(c.limits.Stopping, dropInterval) == nil {
+		names := peek(c, func(m *txn.Machine, _ time.Time) []string { return m.Shares.Names() })
+		slices.Sort(names)
+		for _, group := range names {
 			// The next round tries again. A queue that begins late still begins at offset 0, so it reports all expired jobs.
 			_ = c.startAddedQueues(group)
 			c.expireJobs(group)
@@ -87,7 +89,7 @@ func (c *Coordinator) startAddedQueues(group string) error {
 		name, _, _ := system.PartitionName(number)
 		topics[name] = true
 	}
-	for name := range topics {
+	for _, name := range slices.Sorted(maps.Keys(topics)) {
 		topic, _ := c.node.Catalog().Lookup(name) // it is empty if the topic was just deleted
 		for peek(c, func(m *txn.Machine, _ time.Time) bool { return len(m.Shares.Added(group, topic.Partitions)) > 0 }) {
 			var refused error

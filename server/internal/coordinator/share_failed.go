@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"cmp"
+	"context"
 	"slices"
 	"time"
 
@@ -143,7 +144,9 @@ func (c *Coordinator) redrive(caller *broker.Caller, query api.JobQuery) (api.Fa
 	}
 	result.Removed = gone.JobList
 	result.Jobs, err = c.changeFailures(queues, func(m *share.Machine, partition uint32) (statelog.Change, []share.Failure) {
-		return m.Redrive(query.Group, partition, present[partition])
+		change, moved := m.Redrive(query.Group, partition, present[partition])
+		c.options.Observer.Redriven(partition, moved)
+		return change, moved
 	})
 	c.broker.LogChange(caller.Origin(), err, "jobs redriven", "group", query.Group, "count", result.Jobs.Count)
 	return result, err
@@ -179,7 +182,7 @@ func (c *Coordinator) changeFailures(
 		}
 	}
 	for range queues {
-		err = cmp.Or(err, <-committed) // each append and barrier ends, at the latest with the node's timeout
+		err = cmp.Or(err, c.scheduler.Await(context.Background(), committed)) // each append and barrier ends, at the latest with the node's timeout
 	}
 	return jobs.JobList, err
 }

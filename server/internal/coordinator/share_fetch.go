@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"slices"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -87,7 +89,8 @@ func (c *Coordinator) ShareFetch(caller *broker.Caller, request *ShareFetch) err
 }
 
 func (f *shareFetch) run() error {
-	c, deadline := f.coordinator, time.Now().Add(f.Wait)
+	c := f.coordinator
+	deadline := c.now().Add(f.Wait)
 	if err := c.enterShare(f.caller, f.Group); err != nil {
 		return err
 	}
@@ -124,8 +127,8 @@ func (f *shareFetch) run() error {
 			continue
 		}
 		// Locked offsets without a record were a gap, and records may follow it. A very long gap takes several requests.
-		skipped := len(a.Deliveries) > 0 && time.Since(deadline) < c.limits.Timeouts.Fetch
-		if !skipped && !f.await(&a, time.Until(deadline)) {
+		skipped := len(a.Deliveries) > 0 && c.now().Sub(deadline) < c.limits.Timeouts.Fetch
+		if !skipped && !f.await(&a, deadline.Sub(c.now())) {
 			return nil
 		}
 	}
@@ -194,15 +197,22 @@ func (f *shareFetch) step() (a share.Acquisition, err error) {
 		if f.acks != nil {
 			change = c.acknowledgeIn(m, now, f.acks)
 		}
+		if planted.Bug("acknowledgement not saved") {
+			change = statelog.Change{}
+		}
 		a = m.Shares.Acquire(now, f.Group, f.Holder, f.bounds, f.MaxRecords, &change)
+		c.options.Observer.Acquired(f.Holder, a.Deliveries)
 		if f.acks != nil || len(a.Deliveries) > 0 {
 			committed = make(chan error, 1)
 			change.Answers = append(change.Answers, func(err error) { committed <- err })
 		}
 		return change
 	})
+	if planted.Bug("response before commit") {
+		committed = nil
+	}
 	if committed != nil {
-		err = <-committed // each append and barrier ends, at the latest with the node's timeout
+		err = c.scheduler.Await(context.Background(), committed) // each append and barrier ends, at the latest with the node's timeout
 	}
 	if err != nil {
 		f.settle(a.Deliveries)
@@ -217,11 +227,18 @@ func (f *shareFetch) step() (a share.Acquisition, err error) {
 
 // deliver reads the locked offsets, and reports whether the answer has records.
 func (f *shareFetch) deliver(a *share.Acquisition) bool {
-	r, records := shareReader{caller: f.caller, committed: a.Settings.Committed, decompressed: f.Decompressed, room: min(f.MaxBytes, maxShareBytes)}, 0
+	r := shareReader{
+		caller: f.caller, now: f.coordinator.now,
+		committed: a.Settings.Committed, decompressed: f.Decompressed, room: min(f.MaxBytes, maxShareBytes),
+	}
+	records := 0
 	for i := range a.Deliveries {
 		d := &a.Deliveries[i]
 		p := f.readable[d.Position]
 		p.Batches, p.Err = r.read(p.Ref, d, f.bounds[d.Position].Until(&a.Settings))
+		if planted.Bug("unread offsets dropped") {
+			d.Examined = max(d.Examined, d.Locked[len(d.Locked)-1].End)
+		}
 		d.Start = f.coordinator.logStart(d.Partition)
 		if len(d.Found) > 0 {
 			p.Locked, records, p.Err = d.Found, records+share.Count(d.Found), nil // the next request finds the error again
@@ -239,6 +256,7 @@ func (f *shareFetch) settle(deliveries []share.Delivery) {
 	}
 	c := f.coordinator
 	_ = c.runner.Begin(c.limits.Stopping, func(m *txn.Machine, _ time.Time) statelog.Change { // otherwise the locks run out
+		c.options.Observer.Settled(deliveries)
 		return m.Shares.Settle(f.Group, f.Holder, deliveries)
 	})
 }
@@ -263,7 +281,7 @@ type queueSearch struct {
 
 // searchStarts returns the position of each queue's first record that is at most this old. A failed search sets its partition's error.
 func (f *shareFetch) searchStarts(searches []queueSearch, age time.Duration) (found []share.Position) {
-	since := max(time.Now().Add(-age).UnixMilli(), 0)
+	since := max(f.coordinator.now().Add(-age).UnixMilli(), 0)
 	_ = f.caller.EachPartition(len(searches), func(i int) error { // no call returns an error
 		s := &searches[i]
 		s.start.Offset, _, s.partition.Err = f.caller.OffsetForTime(s.partition.Ref, since)
@@ -323,6 +341,8 @@ func (f *shareFetch) startQueues(missing []int, settings *share.Settings) error 
 // because a refused entry would make the runner load the machine again. The caller keeps the topics if there are letters or appends.
 func (c *Coordinator) acknowledgeIn(m *txn.Machine, now time.Time, r *share.AckRequest) statelog.Change {
 	r.Letters = c.deliverable(m, r.Group, r.Letters)
+	applied := c.options.Observer.Acknowledging(r)
+	defer applied()
 	return m.Shares.Acknowledge(now, r)
 }
 
@@ -333,6 +353,7 @@ func (c *Coordinator) EndShareSession(group string, h share.Holder) {
 	}
 	_ = c.runner.Peek(func(m *txn.Machine, _ time.Time) error { // without a machine, the locks run out
 		m.Shares.EndSession(group, h)
+		c.options.Observer.SessionEnded(h)
 		return nil
 	})
 }

@@ -49,7 +49,7 @@ func (c *Coordinator) measureAges(queues []*QueueState) {
 	defer r.caller.Meter.Close()
 	for _, q := range queues {
 		if ms, _ := r.firstTimestamp(q.backlog); ms >= 0 {
-			q.Age = new(max(time.Since(time.UnixMilli(ms)), 0).Round(time.Millisecond).Seconds())
+			q.Age = new(max(c.now().Sub(time.UnixMilli(ms)), 0).Round(time.Millisecond).Seconds())
 		}
 	}
 }

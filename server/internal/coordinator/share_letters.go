@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"strconv"
 	"time"
@@ -15,7 +14,6 @@ import (
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
-	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/share"
 	"github.com/zue-log/zue/server/internal/txn"
 	"github.com/zue-log/zue/storage/batch"
@@ -63,12 +61,12 @@ func (c *Coordinator) writeDeadLetters() {
 		retryAt time.Time
 	}
 	failures := map[string]failure{}
-	for limit.Sleep(c.limits.Stopping, letterInterval) == nil {
+	for c.scheduler.Sleep(c.limits.Stopping, letterInterval) == nil {
 		waiting := c.UnwrittenLetters()
 		maps.DeleteFunc(failures, func(group string, _ failure) bool { return waiting[group] == 0 })
-		for group, count := range waiting {
+		for _, group := range slices.Sorted(maps.Keys(waiting)) {
 			last, failed := failures[group]
-			if time.Now().Before(last.retryAt) || c.limits.Stopping.Err() != nil {
+			if c.now().Before(last.retryAt) || c.limits.Stopping.Err() != nil {
 				continue
 			}
 			err := c.bury(group, failed)
@@ -78,9 +76,9 @@ func (c *Coordinator) writeDeadLetters() {
 			}
 			kind := fault.Of(err).Kind
 			if kind != last.kind {
-				c.logger.Warn("cannot write dead letters; their records stay pending", "group", group, "records", count, "err", err)
+				c.logger.Warn("cannot write dead letters; their records stay pending", "group", group, "records", waiting[group], "err", err)
 			}
-			failures[group] = failure{kind, time.Now().Add(letterRetry)}
+			failures[group] = failure{kind, c.now().Add(letterRetry)}
 		}
 		c.failingLetters.Store(int64(len(failures)))
 	}
@@ -96,7 +94,7 @@ func (c *Coordinator) UnwrittenLetters() map[string]int {
 func (c *Coordinator) bury(group string, retry bool) error {
 	dead := peek(c, func(m *txn.Machine, _ time.Time) []share.DeadLetter { return m.Shares.DeadLetters(group) })
 	if retry && len(dead) > 0 {
-		first := rand.IntN(len(dead))
+		first := c.scheduler.IntN(len(dead))
 		dead = slices.Concat(dead[first:], dead[:first])
 	}
 	letters, refused := c.composeLetters(group, dead, share.MaxBatchBytes)
@@ -129,10 +127,10 @@ func (c *Coordinator) composeLetters(group string, dead []share.DeadLetter, room
 	if refused = cmp.Or(writer.CheckTopic(api.RightWrite, settings.Topic), refused, c.node.RefusalOfRecords()); refused != nil {
 		return nil, fmt.Errorf("write to %s: %w", settings.Topic, refused)
 	}
-	began := time.Now()
+	o.now = c.now()
 	for _, l := range dead {
 		refused = cmp.Or(refused, o.add(l))
-		if o.full || o.count == share.MaxQueues || time.Since(began) > letterTime {
+		if o.full || o.count == share.MaxQueues || c.now().Sub(o.now) > letterTime {
 			break
 		}
 	}
@@ -156,6 +154,7 @@ type composer struct {
 	topic     broker.Topic
 	copies    bool
 	originals recordFinder
+	now       time.Time // the timestamp of the letters
 
 	drafts map[uint32]*draft // by the number of their partition
 	count  int
@@ -232,7 +231,7 @@ func (o *composer) write(l share.DeadLetter, index int, letter batch.Record) err
 	if o.full {
 		return nil
 	}
-	d.batch.Add(records, time.Now().UnixMilli())
+	d.batch.Add(records, o.now.UnixMilli())
 	d.of, o.drafts[number], o.count, o.room = append(d.of, l), d, o.count+1, o.room-size
 	return nil
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/limit"
@@ -26,6 +27,7 @@ const (
 // shareReader reads the records for one answer.
 type shareReader struct {
 	caller       *broker.Caller
+	now          func() time.Time // only skipGap needs it
 	committed    bool
 	decompressed bool // see ShareFetch
 	room         int  // bytes that the answer still takes
@@ -39,6 +41,9 @@ func (r *shareReader) read(p broker.PartitionRef, d *share.Delivery, until uint6
 	for _, locked := range d.Locked {
 		for d.Examined < locked.End && !r.full && err == nil {
 			span := broker.Span{Partition: p, From: max(d.Examined, locked.First), End: locked.End, Committed: r.committed, Bytes: r.room}
+			if planted.Bug("aborted jobs read") {
+				span.Committed = false
+			}
 			var refused error
 			next, failed := r.caller.Batches(span, func(batches []batch.Framed) {
 				for i := 0; i < len(batches) && !r.full && refused == nil; i++ {
@@ -141,7 +146,7 @@ func (r *shareReader) cutCompacted(b *batch.Framed, locked []share.Range) (body 
 
 // skipGap returns the offset of the first record in [from, until), or else until. After gapTime or an error, it returns how far it has come.
 func (r *shareReader) skipGap(p broker.PartitionRef, from, until uint64) uint64 {
-	for began := time.Now(); from < until && time.Since(began) < gapTime; {
+	for began := r.now(); from < until && r.now().Sub(began) < gapTime; {
 		record := until
 		next, err := r.caller.Batches(broker.Span{Partition: p, From: from, End: until, Committed: r.committed, Bytes: gapBytes},
 			func(batches []batch.Framed) {
@@ -165,6 +170,9 @@ func (r *shareReader) firstRecord(b *batch.Framed, from, until uint64) uint64 {
 		return from
 	case len(found) == 0:
 		return until
+	}
+	if planted.Bug("gap ends too late") {
+		return found[0].First + 1
 	}
 	return found[0].First
 }

@@ -6,12 +6,12 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	mathrand "math/rand/v2"
 	"slices"
 	"time"
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -101,15 +101,15 @@ func (p *ReceivedPartition) Records(caller *broker.Caller, visit func(rec *batch
 
 // Receive locks and returns records of a share group, which it creates if necessary. It needs the right read on the group and on the topic.
 func (c *Coordinator) Receive(caller *broker.Caller, r Receive) (Received, error) {
-	for deadline := time.Now().Add(r.Wait); ; r.Wait = time.Until(deadline) {
+	for deadline := c.now().Add(r.Wait); ; r.Wait = deadline.Sub(c.now()) {
 		led, ends := caller.Leads(), c.endsOf(r.Topic)
 		got, err := broker.Call(caller, receiveJobs, r)
-		if err != nil || len(got.Partitions) > 0 || led || time.Until(deadline) <= 0 {
+		if err != nil || len(got.Partitions) > 0 || led || deadline.Sub(c.now()) <= 0 {
 			return got, err
 		}
 		r.Existing = true
 		poll, cancel := context.WithTimeout(context.Background(), receivePoll)
-		again := caller.Await(poll, time.Until(deadline), ends)
+		again := caller.Await(poll, deadline.Sub(c.now()), ends)
 		cancel()
 		if !again {
 			return got, nil
@@ -149,7 +149,10 @@ func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, e
 		Group: r.Group, Holder: share.Holder{Name: rand.Text(), Receipts: true}, MaxRecords: r.MaxRecords, MaxBytes: maxShareBytes,
 		Wait: r.Wait, Reset: r.Reset, Existing: r.Existing, Decompressed: true,
 	}
-	for i, first := 0, mathrand.IntN(len(t.Partitions)); i < len(t.Partitions); i++ {
+	if planted.Bug("receipts not durable") {
+		f.Holder.Receipts = false
+	}
+	for i, first := 0, c.scheduler.IntN(len(t.Partitions)); i < len(t.Partitions); i++ {
 		f.Partitions = append(f.Partitions, SharePartition{Ref: t.Partition((first + i) % len(t.Partitions))})
 	}
 	err = c.ShareFetch(caller, &f)

@@ -8,11 +8,11 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/groups"
-	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/txn"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -63,6 +63,9 @@ func (c *Coordinator) end(caller *broker.Caller, r *txn.Request, outcome txn.Sta
 			return change, core.ErrDiskFull
 		}
 		change, next, err = decide(m, now)
+		if planted.Bug("commit without offsets") {
+			change.Records = nil
+		}
 		if full && (len(change.Control) > 0 || errors.Is(err, txn.ErrNeedsProducerID)) { // a retry and a refusal need no room
 			return statelog.Change{}, core.ErrDiskFull
 		}
@@ -76,6 +79,9 @@ func (c *Coordinator) end(caller *broker.Caller, r *txn.Request, outcome txn.Sta
 		}
 		r.NewID = &id
 		err = c.runner.Force(c.limits.Aborted, change)
+	}
+	if planted.Bug("refused commit succeeds") {
+		err = nil
 	}
 	if err != nil {
 		return txn.NoProducer, c.fault(err)
@@ -240,7 +246,7 @@ func (c *Coordinator) ListTransactions(caller *broker.Caller, matches func(*txn.
 		return nil, err
 	}
 	defer leave()
-	if err := caller.Meter.Take(c.measure(func(m *txn.Machine) int { return m.Stats(time.Now()).IDs }) * answeredMemory); err != nil {
+	if err := caller.Meter.Take(c.measure(func(m *txn.Machine) int { return m.Stats(c.now()).IDs }) * answeredMemory); err != nil {
 		return nil, err
 	}
 	err = c.runner.Read(c.limits.Stopping, func(m *txn.Machine, now time.Time) error {
@@ -265,7 +271,7 @@ const timeoutInterval = 250 * time.Millisecond
 
 // abortOverdue aborts transactions at their timeouts, until the server stops.
 func (c *Coordinator) abortOverdue() {
-	for limit.Sleep(c.limits.Stopping, timeoutInterval) == nil {
+	for c.scheduler.Sleep(c.limits.Stopping, timeoutInterval) == nil {
 		for ids := peek(c, (*txn.Machine).Overdue); len(ids) > 0; ids = peek(c, (*txn.Machine).Overdue) {
 			err := c.runner.Force(c.limits.Stopping, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 				return m.AbortOverdue(now), nil

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/server/internal/assignor"
 	"github.com/zue-log/zue/server/internal/fault"
 )
@@ -273,6 +274,9 @@ func (all *consumers) free(p assignor.Partition) bool {
 // split returns the assigned partitions that the member keeps for now, and the others, which it must give up.
 func (c *consumer) split(r *ConsumerRequest) (kept, surplus []holding) {
 	mayTake := r.Epoch != JoinEpoch && c.group.machine.now.Before(c.takeBy)
+	if planted.Bug("offered partition released") {
+		mayTake = false
+	}
 	for _, h := range c.assigned {
 		if contains(c.target, h.Partition) || h.offered && mayTake {
 			kept = append(kept, h)
@@ -286,6 +290,9 @@ func (c *consumer) split(r *ConsumerRequest) (kept, surplus []holding) {
 // step moves the member towards its target, as Kafka's CurrentAssignmentBuilder does. It gets new partitions and a new epoch only
 // when it has given up all others.
 func (c *consumer) step(r *ConsumerRequest) {
+	if planted.Bug("revocation not awaited") {
+		r.Owned = []assignor.Partition{}
+	}
 	if !c.canStep(r) {
 		return
 	}
@@ -350,6 +357,9 @@ func (c *consumer) answer(r *ConsumerRequest) ConsumerResponse {
 	}
 	if !c.reported || r.full() {
 		a.Assignment = partitionsOf(c.assigned)
+	}
+	if planted.Bug("target given at once") {
+		a.Assignment = c.target
 	}
 	return a
 }

@@ -18,6 +18,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/limit"
@@ -228,6 +229,9 @@ func (m *Machine) takeChange() statelog.Change {
 // Tick removes silent members, and ends the waits of rebalances. It leaves groups to the next tick if its change gets large.
 func (m *Machine) Tick(now time.Time) statelog.Change {
 	m.now = now
+	if planted.Bug("locks never expire") {
+		now = time.Unix(0, 0)
+	}
 	m.Shares.Tick(now, &m.change)
 	if m.unrestored != nil {
 		m.restoreAll()

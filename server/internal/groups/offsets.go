@@ -6,6 +6,7 @@ import (
 	"unicode/utf16"
 	"unique"
 
+	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/limit"
@@ -189,6 +190,9 @@ func (m *Machine) Commit(now time.Time, group string, r *CommitRequest) (c state
 		err = fault.UnknownMember
 	default:
 		err = m.hear(now, group, r.Sender, Syncing)
+	}
+	if planted.Bug("fenced member commits") {
+		err = nil
 	}
 	if err != nil || len(r.Offsets) == 0 {
 		return c, err

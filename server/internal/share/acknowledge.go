@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/fault"
 )
@@ -105,6 +106,9 @@ func (q *queue) acknowledge(now time.Time, acks *Acks, s *Settings) {
 	for _, a := range acks.List {
 		q.update(a.First, a.End, func(r *run) (pending bool) {
 			if a.Outcome == Renew {
+				if planted.Bug("renewal too short") {
+					return true
+				}
 				r.lock = &lock{holder: r.lock.holder, receipt: r.lock.receipt, until: q.group.tickAt(now.Add(s.Lock))}
 				return true
 			}

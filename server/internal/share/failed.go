@@ -120,8 +120,9 @@ func (m *Machine) Expire(name string, start func(partition uint32) uint64) {
 	if g == nil {
 		return
 	}
-	for _, q := range g.queues {
-		q.expire(start(q.partition))
+	for _, partition := range m.Partitions(name) { // in order, so that the records are the same in each simulation
+		q := g.queues[partition]
+		q.expire(start(partition))
 		q.saveLater()
 	}
 }

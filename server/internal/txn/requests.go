@@ -7,6 +7,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/groups"
@@ -228,6 +229,11 @@ func (m *Machine) AddOffsets(now time.Time, r Request, group string, commit *gro
 // error may be [ErrNeedsProducerID].
 func (m *Machine) End(now time.Time, r Request, outcome State) (c statelog.Change, p Producer, err error) {
 	e := m.ids[r.ID]
+	if planted.Bug("epoch ignored") {
+		if e != nil {
+			r.Producer.Epoch = e.producer.Epoch
+		}
+	}
 	retry := r.V2 && e != nil && e.isPrevious(r.Producer) && e.state != Empty
 	if !retry {
 		if _, err := m.current(&r); err != nil {

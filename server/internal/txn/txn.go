@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/limit"
@@ -79,6 +80,9 @@ type entry struct {
 
 // New returns a machine without ids.
 func New(g *groups.Machine, c Config) *Machine {
+	if planted.Bug("producer survives restore") {
+		c.Founding = func() uint64 { return 0 }
+	}
 	return &Machine{
 		Machine: g, config: c, ids: map[string]*entry{}, open: map[string]*entry{}, idle: map[string]*list.List{},
 		pending: map[string]map[string]pendingOffset{}, unstable: map[string]int{},
@@ -126,9 +130,15 @@ const maxAtOnce = 1000
 
 // Overdue returns the ids whose transactions have reached their timeouts, sorted by name.
 func (m *Machine) Overdue(now time.Time) (ids []string) {
+	if planted.Bug("timeout too late") {
+		now = now.Add(-time.Second)
+	}
 	for id, e := range m.open {
 		if e.deadline.IsZero() { // only this one reading of the wall clock counts
 			e.deadline = now.Add(e.timeout - min(e.age(now), now.Sub(m.config.Elected)))
+		}
+		if planted.Bug("timeout ignores election") {
+			e.deadline = now.Add(e.timeout - e.age(now))
 		}
 		if now.After(e.deadline) {
 			ids = append(ids, id)

@@ -1,31 +1,23 @@
-package groupsim
+package sim
 
 import (
 	"reflect"
-	"runtime/debug"
 	"slices"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/zue-log/zue/server/sim"
 )
 
-func TestMain(m *testing.M) {
-	debug.SetGCPercent(800) // the heap is small, so this doubles the speed
-	m.Run()
-}
-
 // run runs a seed, which must not find a violation.
-func run(t *testing.T, profile string, seed uint64) sim.Result {
+func run(t *testing.T, profile string, seed uint64) Result {
 	t.Helper()
-	r, err := sim.Run(sim.Options{Seed: seed, Profile: profile, Duration: 30 * time.Second, NewGroups: New})
+	r, err := Run(Options{Seed: seed, Profile: profile, Duration: 30 * time.Second})
 	require.NoError(t, err, "to repeat it: go run ./tools/sim --profile %s --seed %d --verbose", profile, seed)
 	return r
 }
 
-// requireCoverage runs seeds until each of the named fields of sim.Stats has counted an event. It fails if the simulator no
+// requireCoverage runs seeds until each of the named fields of Stats has counted an event. It fails if the simulator no
 // longer reaches one of these situations, but it does not depend on which seed reaches it.
 func requireCoverage(t *testing.T, profile string, counters ...string) {
 	t.Helper()
@@ -70,11 +62,4 @@ func TestBucket(t *testing.T) {
 	requireCoverage(t, "bucket-outages", "BucketGaps")
 	requireCoverage(t, "bucket-mounts", "Unmounts")
 	requireCoverage(t, "bucket-clones", "Clones", "StrayObjects", "ResolvedRefusals", "ScrubbedBuckets")
-}
-
-func TestSameSeedGivesTheSameTrace(t *testing.T) {
-	for _, profile := range []string{"classic-groups", "consumer-groups", "share-groups"} {
-		const seed = 16 // each multiple of 16 adds transactions to classic groups and to share groups
-		require.Equal(t, run(t, profile, seed), run(t, profile, seed))
-	}
 }

@@ -1,12 +1,10 @@
 //go:build planted
 
-package groupsim
-
-import "github.com/zue-log/zue/server/sim"
+package sim
 
 // plantedBug is a deliberate bug, and the way in which the tests must notice it. It has either a profile or a test.
 type plantedBug struct {
-	// name is the argument of a switch in production code, or the name by which a wrapper in this package knows the bug.
+	// name is the argument of a switch.
 	name string
 	// profile is the profile of the simulator under which at least 5 % of the seeds find the bug.
 	profile string
@@ -14,8 +12,6 @@ type plantedBug struct {
 	test string
 	// violation is a regular expression for the simulator's error, or for the output of the failed test.
 	violation string
-	// wrap returns sim.Options.NewGroups for one run, with the bug in a wrapper. It is nil if the bug has a switch.
-	wrap func(bug string) func(sim.MachineConfig) sim.Groups
 }
 
 var plantedBugs = []plantedBug{
@@ -56,33 +52,38 @@ var plantedBugs = []plantedBug{
 	{name: "machine of an old term", profile: "classic-failover", violation: "the offset of group"},
 
 	// The consumer protocol.
-	{name: "target given at once", profile: "consumer-failover", violation: "two owners", wrap: withConsumerBug},
-	{name: "revocation not awaited", profile: "consumer-timeouts", violation: "two owners", wrap: withConsumerBug},
-	{name: "offered partition released", profile: "consumer-failover", violation: "two owners", wrap: withConsumerBug},
-	{name: "partitions not loaded", profile: "consumer-failover", violation: "two owners", wrap: withConsumerBug},
-	{name: "members not loaded", profile: "consumer-failover", violation: "live member .* is fenced", wrap: withConsumerBug},
-	{name: "session too short", profile: "consumer-timeouts", violation: "live member .* is fenced", wrap: withConsumerBug},
-	{name: "fenced member commits", profile: "consumer-timeouts", violation: "another one has taken", wrap: withConsumerBug},
-	{name: "new leader rebalances", profile: "consumer-failover", violation: "of the stable group change", wrap: withConsumerBug},
-	{name: "new topics ignored", profile: "consumer-failover", violation: "clients idle: false", wrap: withConsumerBug},
+	{name: "target given at once", profile: "consumer-failover", violation: "two owners"},
+	{name: "revocation not awaited", profile: "consumer-timeouts", violation: "two owners"},
+	{name: "offered partition released", profile: "consumer-failover", violation: "two owners"},
+	{name: "partitions not loaded", profile: "consumer-failover", violation: "two owners"},
+	{name: "members not loaded", profile: "consumer-failover", violation: "live member .* is fenced"},
+	{name: "session too short", profile: "consumer-timeouts", violation: "live member .* is fenced"},
+	{name: "fenced member commits", profile: "consumer-timeouts", violation: "another one has taken"},
+	{name: "new leader rebalances", profile: "consumer-failover", violation: "of the stable group change"},
+	{name: "new topics ignored", profile: "consumer-failover", violation: "clients idle: false"},
 
 	// Share groups. Their checks must also notice the bugs of package statelog.
-	{name: "unread offsets dropped", profile: "share-failover", violation: "is lost", wrap: withQueueBug},
-	{name: "gap ends too late", profile: "share-timeouts", violation: "is lost", wrap: withQueueBug},
-	{name: "locks never expire", profile: "share-timeouts", violation: "clients idle: false", wrap: withQueueBug},
-	{name: "queues not loaded", profile: "share-failover", violation: "was done before the request", wrap: withQueueBug},
-	{name: "locks not inherited", profile: "share-failover", violation: "two holders", wrap: withQueueBug},
-	{name: "renewal too short", profile: "share-timeouts", violation: "two holders", wrap: withQueueBug},
-	{name: "acknowledgement not saved", profile: "share-failover", violation: "is not in the log", wrap: withQueueBug},
-	{name: "results left out", profile: "share-failover", violation: "without its result", wrap: withQueueBug},
-	{name: "parked offsets not loaded", profile: "share-failover", violation: "without its dead letter|is lost|not listed", wrap: withQueueBug},
-	{name: "receipts not durable", profile: "share-failover", violation: "has a receipt", wrap: withQueueBug},
-	{name: "delay ignored", profile: "share-timeouts", violation: "before the end of its delay", wrap: withQueueBug},
-	{name: "redrive not saved", profile: "share-failover", violation: "without a new failure|is lost", wrap: withQueueBug},
-	{name: "buried offsets not saved", profile: "share-failover", violation: "dead letter after a dead letter", wrap: withQueueBug},
+	{name: "unread offsets dropped", profile: "share-failover", violation: "is lost"},
+	{name: "gap ends too late", profile: "share-timeouts", violation: "is lost"},
+	{name: "locks never expire", profile: "share-timeouts", violation: "clients idle: false"},
+	{name: "queues not loaded", profile: "share-failover", violation: "was done before the request"},
+	{name: "locks not inherited", profile: "share-failover", violation: "two holders"},
+	{name: "renewal too short", profile: "share-timeouts", violation: "two holders"},
+	{name: "acknowledgement not saved", profile: "share-failover", violation: "is not in the log"},
+	{name: "results left out", profile: "share-failover", violation: "without its result"},
+	{name: "parked offsets not loaded", profile: "share-failover", violation: "without its dead letter|is lost|not listed"},
+	{name: "receipts not durable", profile: "share-failover", violation: "has a receipt"},
+	{name: "delay ignored", profile: "share-timeouts", violation: "before the end of its delay"},
+	{name: "redrive not saved", profile: "share-failover", violation: "without a new failure|is lost"},
+	{name: "buried offsets not saved", profile: "share-failover", violation: "dead letter after a dead letter"},
 	{name: "read without barrier", profile: "share-failover", violation: "was done before the request"},
 	{name: "read before commit", profile: "share-failover", violation: "is lost"},
 	{name: "batches without their change", profile: "share-failover", violation: "without its (result|acknowledgement)"},
+
+	// The order of the coordinator's steps, and the gathering of entries.
+	{name: "response before commit", profile: "share-failover", violation: "is not in the log"},
+	{name: "aborted jobs read", profile: "share-timeouts", violation: "delivers .* aborted"},
+	{name: "offset of the shared batch", profile: "shared-entries", violation: "got offset"},
 
 	// Transactions.
 	{name: "late batch accepted", profile: "transaction-failover", violation: "outside of a transaction"},
@@ -96,13 +97,13 @@ var plantedBugs = []plantedBug{
 	{name: "later commit ignored", profile: "transaction-restore", violation: "lacks"},
 	{name: "transaction survives restore", profile: "transaction-restore", violation: "stops at"},
 	{name: "abort needs room", profile: "transaction-failover", violation: "does not time out"},
-	{name: "producer survives restore", profile: "transaction-restore", violation: "a fenced producer", wrap: withTransactionBug},
-	{name: "epoch ignored", profile: "transaction-failover", violation: "a fenced producer", wrap: withTransactionBug},
-	{name: "commit without offsets", profile: "transaction-failover", violation: "without its offset", wrap: withTransactionBug},
-	{name: "offsets before commit", profile: "transaction-failover", violation: "but the commits have", wrap: withTransactionBug},
-	{name: "refused commit succeeds", profile: "transaction-failover", violation: "has succeeded, but", wrap: withTransactionBug},
-	{name: "timeout ignores election", profile: "transaction-failover", violation: "before its timeout", wrap: withTransactionBug},
-	{name: "timeout too late", profile: "transaction-failover", violation: "open after its timeout", wrap: withTransactionBug},
+	{name: "producer survives restore", profile: "transaction-restore", violation: "a fenced producer"},
+	{name: "epoch ignored", profile: "transaction-failover", violation: "a fenced producer"},
+	{name: "commit without offsets", profile: "transaction-failover", violation: "without its offset"},
+	{name: "offsets before commit", profile: "transaction-failover", violation: "but the commits have"},
+	{name: "refused commit succeeds", profile: "transaction-failover", violation: "has succeeded, but"},
+	{name: "timeout ignores election", profile: "transaction-failover", violation: "before its timeout"},
+	{name: "timeout too late", profile: "transaction-failover", violation: "open after its timeout"},
 
 	// Continuous backup and tiering.
 	{name: "cleaning ignores upload", profile: "bucket-outages", violation: "no hold has expired"},

@@ -1,6 +1,6 @@
 //go:build planted
 
-package groupsim
+package sim
 
 import (
 	"cmp"
@@ -15,8 +15,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/zue-log/zue/server/sim"
 )
 
 const (
@@ -108,17 +106,14 @@ func (b plantedBug) simulate(seed uint64) (err error) {
 			err = fmt.Errorf("seed %d: panic: %v", seed, v)
 		}
 	}()
-	o := sim.Options{Seed: seed, Profile: b.profile, Duration: 30 * time.Second, NewGroups: New}
-	if b.wrap != nil {
-		o.NewGroups = b.wrap(b.name)
-	}
-	_, err = sim.Run(o)
+	o := Options{Seed: seed, Profile: b.profile, Duration: 30 * time.Second}
+	_, err = Run(o)
 	return err
 }
 
 // TestProfilesWithoutBugs shows that the violations come from the planted bugs, and not from the profiles.
 func TestProfilesWithoutBugs(t *testing.T) {
-	for _, profile := range sim.Profiles() {
+	for _, profile := range Profiles() {
 		t.Run(profile, func(t *testing.T) {
 			for n := range uint64(5) {
 				run(t, profile, firstSeed(t)+n)

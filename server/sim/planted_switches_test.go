@@ -1,6 +1,6 @@
 //go:build planted
 
-package groupsim
+package sim
 
 import (
 	"io/fs"
@@ -24,9 +24,9 @@ var (
 // that the switches and the table name the same bugs.
 func TestPlantedSwitches(t *testing.T) {
 	inCode, inTable := map[string]bool{}, map[string]bool{}
-	for _, module := range []string{"replication", "storage"} { // no other module can call a switch
+	for _, module := range []string{"replication", "server", "storage"} {
 		err := filepath.WalkDir(filepath.Join(repositoryRoot, module), func(path string, _ fs.DirEntry, err error) error {
-			if strings.HasSuffix(path, ".go") {
+			if strings.HasSuffix(path, ".go") && !strings.HasSuffix(path, "_test.go") {
 				collectSwitches(t, path, inCode)
 			}
 			return err
@@ -36,9 +36,7 @@ func TestPlantedSwitches(t *testing.T) {
 	for _, bug := range plantedBugs {
 		require.NotEmpty(t, bug.violation, bug.name)
 		require.NotEqual(t, bug.profile == "", bug.test == "", "%q must have either a profile or a test", bug.name)
-		if bug.wrap == nil {
-			inTable[bug.name] = true
-		}
+		inTable[bug.name] = true
 	}
 	require.Equal(t, slices.Sorted(maps.Keys(inCode)), slices.Sorted(maps.Keys(inTable)), "expected: the switches; actual: the table")
 }

@@ -11,50 +11,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/gather"
 	"github.com/zue-log/zue/storage"
-	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/vfs"
 )
-
-func TestDue(t *testing.T) {
-	var ago, long = maxReturn / 2, time.Hour
-	for _, c := range []struct {
-		inFlight, expected int
-		since, from        time.Duration // ago
-		wait               time.Duration // 0: due
-	}{
-		{},
-		{from: long, expected: 1},
-		{from: ago},
-		{from: ago, expected: 1, wait: maxReturn - ago},
-		{from: maxReturn, expected: 1000},
-		{since: maxGather - ago/2, expected: 1, wait: ago / 2},
-		{since: maxGather, expected: 1},
-		{inFlight: 1, from: long, wait: maxGather},
-		{inFlight: 1, from: long, since: ago, wait: maxGather - ago},
-		{inFlight: 1, from: long, since: maxGather},
-	} {
-		now := time.Unix(1e6, 0)
-		g := gathering{open: new(entry), inFlight: c.inFlight, expected: c.expected, since: now.Add(-c.since), countedAt: now.Add(-c.from)}
-		require.Equal(t, c.wait == 0, g.due(now), c)
-		if c.wait > 0 {
-			require.Equal(t, c.wait, g.wait(now), c)
-			require.False(t, g.due(now.Add(c.wait-1)), c)
-			require.True(t, g.due(now.Add(c.wait)), c)
-		}
-	}
-	require.False(t, new(gathering).due(time.Now()), "there is no open entry")
-
-	now := time.Unix(1e6, 0)
-	for _, solo := range []bool{true, false} {
-		g := gathering{open: &entry{callers: enoughSolo - 1}, solo: solo, expected: 1, since: now, countedAt: now}
-		require.False(t, g.due(now))
-		g.open.callers++
-		require.Equal(t, solo, g.due(now))
-	}
-}
 
 // An entry that is due is proposed as soon as the core is free. All appends are complete when the node has stopped.
 func TestDueEntriesAreProposed(t *testing.T) {
@@ -85,7 +46,7 @@ func dueEntriesAreProposed(t *testing.T, rng *rand.Rand) {
 				if i < 2 {
 					n.AppendAsync(newAppend([]byte("x")), func(a *core.Append) { unanswered.Add(-1); answer <- a.Err })
 				} else {
-					n.AppendRecords(0, []storage.Record{{Value: []byte("v")}}, Next(i%3), func(_ uint64, _ core.NodeID, err error) { unanswered.Add(-1); answer <- err })
+					n.AppendRecords(0, []storage.Record{{Value: []byte("v")}}, gather.Next(i%3), func(_ uint64, _ core.NodeID, err error) { unanswered.Add(-1); answer <- err })
 				}
 			}
 		})
@@ -94,7 +55,7 @@ func dueEntriesAreProposed(t *testing.T, rng *rand.Rand) {
 		<-time.After(100 * time.Microsecond)
 		synctest.Wait()
 		n.mu.Lock()
-		overdue := len(n.gathering.sealed) > 0 || n.gathering.due(time.Now().Add(-1))
+		overdue := n.queue.Ready(time.Now().Add(-1))
 		n.mu.Unlock()
 		writing := len(n.coreLock) > 0 // a solo node may keep the core while it waits for its disk
 		require.False(t, overdue && !writing)
@@ -105,34 +66,8 @@ func dueEntriesAreProposed(t *testing.T, rng *rand.Rand) {
 	n.Stop()
 	callers.Wait()
 	require.Zero(t, unanswered.Load())
-	require.Zero(t, n.inFlight.Load())
-	require.Zero(t, n.gathering.inFlight)
-	require.Nil(t, n.gathering.open)
-}
-
-// A recycled entry keeps only about as much memory as a large entry needs, whichever partition the long records were for.
-func TestRecycledEntriesAreSmall(t *testing.T) {
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that sync.Pool returns the last entry
-	value := make([]byte, maxGatheredBytes/2)
-	const partitions = 200
-	for long := range partitions {
-		var g gathering
-		for p := range partitions {
-			r := []storage.Record{{}}
-			if p == long {
-				r[0].Value = value
-			}
-			g.add(&Records{Partition: uint32(p), End: anyEnd, Ordinary: r}, waiter{}, time.Now())
-		}
-		g.open.encode(batch.CodecNone, catalog.New(1, catalog.DefaultPolicy).Reader())
-		g.open.release()
-	}
-	e := entries.Get().(*entry)
-	size := cap(e.joined)
-	for _, p := range e.parts[:cap(e.parts)] {
-		size += cap(p.buffer)
-	}
-	require.Less(t, size, 10*maxKept)
+	require.Zero(t, n.queue.Incomplete())
+	require.Zero(t, n.queue.Waiting())
 }
 
 // The appends of a server that leads alone wait as long as its disk needs. Their memory is not used for other records
@@ -151,7 +86,7 @@ func TestStalledRecordsAreWritten(t *testing.T) {
 		})
 		answers := make(chan error, 3)
 		for _, value := range []string{"a", "b", "c"} {
-			n.AppendRecords(0, []storage.Record{{Value: []byte(value)}}, NextAtOnce, func(_ uint64, _ core.NodeID, err error) { answers <- err })
+			n.AppendRecords(0, []storage.Record{{Value: []byte(value)}}, gather.NextAtOnce, func(_ uint64, _ core.NodeID, err error) { answers <- err })
 			<-time.After(20 * time.Minute) // longer than TimeoutTicks
 			synctest.Wait()
 		}
@@ -171,16 +106,6 @@ func TestStalledRecordsAreWritten(t *testing.T) {
 	})
 }
 
-// The size of recent entries predicts the size of the next one, but a single long record must not.
-func TestBufferAfterLongRecord(t *testing.T) {
-	var n Node
-	g := &n.gathering
-	g.add(&Records{Partition: 0, End: anyEnd, Ordinary: []storage.Record{{Value: make([]byte, 10<<20)}}}, waiter{}, time.Now())
-	n.seal()
-	g.add(&Records{Partition: 0, End: anyEnd, Ordinary: []storage.Record{{}}}, waiter{}, time.Now())
-	require.LessOrEqual(t, cap(g.open.parts[0].buffer), maxKept)
-}
-
 // Records that depend on refused ones are refused, too. Records for a wrong end do not share the fate of their neighbours.
 func TestAppendRecordsAt(t *testing.T) {
 	members := startThree(t)
@@ -191,7 +116,7 @@ func TestAppendRecordsAt(t *testing.T) {
 		done.Add(len(ends))
 		led.coreLock <- struct{}{} // so that the records could share an entry
 		for i, end := range ends {
-			led.AppendRecordsAt(term, Records{End: end, Ordinary: []storage.Record{{}}}, NextWhenDone, func(_ uint64, _ core.NodeID, err error) {
+			led.AppendRecordsAt(term, gather.Records{End: end, Ordinary: []storage.Record{{}}}, gather.NextWhenDone, func(_ uint64, _ core.NodeID, err error) {
 				errs[i] = err
 				done.Done()
 			})

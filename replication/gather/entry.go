@@ -1,0 +1,201 @@
+package gather
+
+import (
+	"cmp"
+	"slices"
+	"sync"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/planted"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// entry gathers the batches of callers, and builds one batch for each partition from single records.
+type entry struct {
+	append  core.Append
+	parts   []part
+	of      map[uint32]int // position of the last part of each partition; used only if there are several parts
+	joined  []byte         // reused buffer for the data of several parts
+	batches []core.Batch   // reused
+	records int
+	bytes   int
+	waiters []waiter
+	callers int // number of waiters that have no more records at hand
+}
+
+// part is one batch of an entry.
+type part struct {
+	partition uint32
+	previous  int // position of the part before it with the same partition, or -1
+
+	// A batch that a caller has encoded.
+	given *core.Batch
+	body  []byte
+
+	// Otherwise, a batch of single records. Its buffer begins with the headroom of an append of one batch.
+	end     uint64 // at which the partition must end, or AnyEnd
+	control bool
+	batch   batch.Builder
+	buffer  []byte // reused
+}
+
+// waiter is a caller whose records are in an entry: from record first of a part on, or in the batches of shared from a part on.
+type waiter struct {
+	part, first int
+	next        Next
+	done        Done
+	shared      *core.Append // its Tag is the callback
+}
+
+var entries = sync.Pool{New: func() any { return &entry{of: map[uint32]int{}} }}
+
+// release recycles an entry after its callers were answered.
+func (e *entry) release() {
+	if e.append.Err != nil || e.bytes > maxKept || cap(e.joined) > maxKept {
+		return // its data may still be written after an error, or is too large to keep
+	}
+	for i := range e.parts {
+		p := &e.parts[i]
+		*p = part{buffer: p.buffer}
+		if cap(p.buffer) > maxKept/len(e.parts) {
+			p.buffer = nil // otherwise each part would get a long buffer in time
+		}
+	}
+	clear(e.waiters)
+	clear(e.batches)
+	clear(e.of)
+	*e = entry{parts: e.parts[:0], of: e.of, joined: e.joined, batches: e.batches[:0], waiters: e.waiters[:0]}
+	entries.Put(e)
+}
+
+// lastPart returns the position of a partition's last batch, or -1.
+func (e *entry) lastPart(partition uint32) int {
+	if n := len(e.parts); n > 0 && e.parts[n-1].partition == partition {
+		return n - 1
+	}
+	if at, ok := e.of[partition]; ok {
+		return at
+	}
+	return -1
+}
+
+// addPart adds an empty batch of a partition.
+func (e *entry) addPart(partition uint32) *part {
+	n, previous := len(e.parts), e.lastPart(partition)
+	e.parts = slices.Grow(e.parts, 1)[:n+1] // perhaps with the buffer of an earlier batch
+	if n == 1 {
+		e.of[e.parts[0].partition] = 0
+	}
+	if n > 0 {
+		e.of[partition] = n
+	}
+	p := &e.parts[n]
+	p.partition, p.previous = partition, previous
+	return p
+}
+
+// partFor returns the position of the batch for a partition's next single records, and starts one if necessary. size is its
+// expected size.
+func (e *entry) partFor(partition uint32, control bool, size int) int {
+	if at := e.lastPart(partition); at >= 0 && e.parts[at].given == nil && e.parts[at].control == control {
+		return at
+	}
+	p := e.addPart(partition)
+	if p.buffer == nil {
+		p.buffer = make([]byte, core.Headroom(1), core.Headroom(1)+size)
+	}
+	p.batch, p.control = batch.NewBuilder(p.buffer), control
+	return len(e.parts) - 1
+}
+
+// hasRoom reports whether further records of this many bytes stay within the entry's bounds.
+func (e *entry) hasRoom(records, bytes int) bool {
+	return e.records+records <= maxGatheredRecords && e.bytes+bytes <= maxGatheredBytes
+}
+
+// continues reports whether single records that require this end of their partition may follow those in the entry.
+func (e *entry) continues(partition uint32, end uint64) bool {
+	at := e.lastPart(partition)
+	if at < 0 {
+		return true
+	}
+	p := &e.parts[at]
+	return p.given != nil || end == AnyEnd || p.end+uint64(p.batch.Count()) == end
+}
+
+// takes reports whether the batches of a valid append may follow those in the entry.
+func (e *entry) takes(a *core.Append) bool {
+	records := 0
+	for i := range a.Batches {
+		b := &a.Batches[i]
+		records += int(b.Count())
+		for at := e.lastPart(b.Partition); at >= 0; at = e.parts[at].previous {
+			if given := e.parts[at].given; given != nil && b.SharesSequence(given) {
+				return false
+			}
+		}
+	}
+	return e.hasRoom(records, len(a.Data))
+}
+
+// encode completes the batches of a sealed entry.
+func (e *entry) encode(codec batch.Codec, topics *catalog.Reader) {
+	e.append.Independent = true
+	if p := &e.parts[0]; len(e.parts) == 1 && p.given == nil {
+		data, b := p.encode(codec, topics)
+		e.batches = append(e.batches, b)
+		e.append.Data, e.append.Batches = data, e.batches
+		return
+	}
+	e.joined = append(e.joined[:0], make([]byte, core.Headroom(len(e.parts)))...)
+	for i := range e.parts {
+		p := &e.parts[i]
+		if p.given != nil {
+			e.joined, e.batches = append(e.joined, p.body...), append(e.batches, *p.given)
+			continue
+		}
+		data, b := p.encode(codec, topics)
+		e.joined, e.batches = append(e.joined, data[core.Headroom(1):]...), append(e.batches, b)
+	}
+	e.append.Data, e.append.Batches = e.joined, e.batches
+}
+
+// encode completes a batch of single records. data begins with the headroom of an append of one batch.
+func (p *part) encode(codec batch.Codec, topics *catalog.Reader) (data []byte, b core.Batch) {
+	data = p.batch.Body()
+	p.buffer = data[:core.Headroom(1)]
+	if policy, _, _ := topics.Policy(p.partition); policy.LogAppendTime {
+		batch.MarkAppendTime(data[core.Headroom(1):])
+	}
+	if p.control {
+		batch.MarkControl(data[core.Headroom(1):])
+	} else if codec != batch.CodecNone {
+		if smaller, err := batch.Compress(make([]byte, core.Headroom(1)), data[core.Headroom(1):], codec); err == nil {
+			data = smaller
+		}
+	}
+	body := data[core.Headroom(1):]
+	return data, core.Batch{Partition: p.partition, Length: len(body), Checksum: batch.Checksum(body), Conditional: p.end != AnyEnd, EndOffset: p.end}
+}
+
+// streams reports whether a caller may append more while the entry is written. After a control batch, its own batches tell that.
+func (e *entry) streams(w waiter) bool { return w.next != NextWhenDone && !e.parts[w.part].control }
+
+// answer gives a caller its part of the outcome of an entry.
+func (w *waiter) answer(whole *core.Append) {
+	batches, a := whole.Batches[w.part:], w.shared
+	if planted.Bug("offset of the shared batch") {
+		w.first = 0
+	}
+	if a == nil {
+		w.done(batches[0].First+uint64(w.first), whole.Leader, cmp.Or(whole.Err, batches[0].Err))
+		return
+	}
+	for i := range a.Batches {
+		b := &a.Batches[i]
+		b.First, b.Duplicate, b.Err = batches[i].First, batches[i].Duplicate, batches[i].Err
+	}
+	a.Err, a.Index, a.Term, a.Copies, a.Leader = whole.Err, whole.Index, whole.Term, whole.Copies, whole.Leader
+	a.Tag.(func(*core.Append))(a)
+}

@@ -1,0 +1,85 @@
+package gather
+
+import (
+	"runtime"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+func TestDue(t *testing.T) {
+	var ago, long = maxReturn / 2, time.Hour
+	for _, c := range []struct {
+		inFlight, expected int
+		since, from        time.Duration // ago
+		wait               time.Duration // 0: due
+	}{
+		{},
+		{from: long, expected: 1},
+		{from: ago},
+		{from: ago, expected: 1, wait: maxReturn - ago},
+		{from: maxReturn, expected: 1000},
+		{since: maxGather - ago/2, expected: 1, wait: ago / 2},
+		{since: maxGather, expected: 1},
+		{inFlight: 1, from: long, wait: maxGather},
+		{inFlight: 1, from: long, since: ago, wait: maxGather - ago},
+		{inFlight: 1, from: long, since: maxGather},
+	} {
+		now := time.Unix(1e6, 0)
+		q := Queue{open: new(entry), inFlight: c.inFlight, expected: c.expected, since: now.Add(-c.since), countedAt: now.Add(-c.from)}
+		require.Equal(t, c.wait == 0, q.due(now), c)
+		if c.wait > 0 {
+			require.Equal(t, c.wait, q.Delay(now), c)
+			require.False(t, q.due(now.Add(c.wait-1)), c)
+			require.True(t, q.due(now.Add(c.wait)), c)
+		}
+	}
+	require.False(t, new(Queue).due(time.Now()), "there is no open entry")
+
+	now := time.Unix(1e6, 0)
+	for _, solo := range []bool{true, false} {
+		q := Queue{open: &entry{callers: enoughSolo - 1}, Solo: solo, expected: 1, since: now, countedAt: now}
+		require.False(t, q.due(now))
+		q.open.callers++
+		require.Equal(t, solo, q.due(now))
+	}
+}
+
+// A recycled entry keeps only about as much memory as a large entry needs, whichever partition the long records were for.
+func TestRecycledEntriesAreSmall(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that sync.Pool returns the last entry
+	value := make([]byte, maxGatheredBytes/2)
+	const partitions = 200
+	for long := range partitions {
+		var q Queue
+		for p := range partitions {
+			r := []storage.Record{{}}
+			if p == long {
+				r[0].Value = value
+			}
+			q.add(&Records{Partition: uint32(p), End: AnyEnd, Ordinary: r}, waiter{}, time.Now())
+		}
+		q.open.encode(batch.CodecNone, catalog.New(1, catalog.DefaultPolicy).Reader())
+		q.open.release()
+	}
+	e := entries.Get().(*entry)
+	size := cap(e.joined)
+	for _, p := range e.parts[:cap(e.parts)] {
+		size += cap(p.buffer)
+	}
+	require.Less(t, size, 10*maxKept)
+}
+
+// The size of recent entries predicts the size of the next one, but a single long record must not.
+func TestBufferAfterLongRecord(t *testing.T) {
+	var q Queue
+	q.add(&Records{Partition: 0, End: AnyEnd, Ordinary: []storage.Record{{Value: make([]byte, 10<<20)}}}, waiter{}, time.Now())
+	q.Seal()
+	q.add(&Records{Partition: 0, End: AnyEnd, Ordinary: []storage.Record{{}}}, waiter{}, time.Now())
+	require.LessOrEqual(t, cap(q.open.parts[0].buffer), maxKept)
+}

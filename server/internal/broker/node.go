@@ -1,0 +1,56 @@
+package broker
+
+import (
+	"context"
+	"time"
+
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/gather"
+	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/server/internal/cluster"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/storage"
+)
+
+// Node is a [replication.Node], which documents the methods, or a simulated node.
+type Node interface {
+	statelog.Replica
+	AppendRecords(partition uint32, records []storage.Record, next gather.Next, done gather.Done)
+	AppendShared(a *core.Append, next gather.Next, done func(*core.Append))
+	ClaimBucket(ctx context.Context, acceptLoss bool) error
+	Clocks(ctx context.Context) (low, high int64)
+	Damage() int
+	Delay() replication.Delay
+	DiskTight() bool
+	Err() error
+	HasBucket() bool
+	RaiseLevel(ctx context.Context, l catalog.Level) error
+	RefusalOfRecords() error
+	RetentionDisputed() bool
+	Size(partition uint32, u catalog.Usage) uint64
+	Status(ctx context.Context) (core.Status, error)
+	Usage() (live, dead int64)
+}
+
+// Cluster is a [cluster.Cluster], which documents the methods, or a simulated node's view of its cluster.
+type Cluster interface {
+	Add(ctx context.Context, n core.Node, reached string) error
+	Alone() bool
+	Change(ctx context.Context, do func(context.Context) error) error
+	CheckLeader() error
+	CheckMember() error
+	Describe(st *api.Status, sync storage.SyncPolicy)
+	Forward(ctx context.Context, leader core.NodeID, request []byte) ([]byte, error)
+	ID() uint64
+	Leader() core.NodeID
+	NotLeader(leader core.NodeID) *fault.Error
+	Observation() cluster.Observation
+	ReadReplica(rack string) core.NodeID
+	Remove(ctx context.Context, ids []core.NodeID) error
+	Status() (core.Status, error)
+	Tick() time.Duration
+	Transfer(ctx context.Context, to core.NodeID) (core.NodeID, error)
+}

@@ -1,0 +1,94 @@
+package sim
+
+import (
+	"context"
+
+	readpath "github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/server/internal/share"
+	"github.com/zue-log/zue/server/internal/txn"
+)
+
+// observer implements coordinator.Observer. It passes the decisions of a node's machine to the model.
+type observer struct{ n *node }
+
+// request returns the request that the running task serves, and the verdict of its present change.
+func (o observer) request() (*shareRequest, *verdict) {
+	t := o.n.tasks.running
+	if t.verdict == nil {
+		t.verdict = &verdict{}
+	}
+	return t.purpose.(*shareRequest), t.verdict
+}
+
+func (o observer) NewMachine(m *txn.Machine) {
+	n := o.n
+	n.machine = m
+	if term := n.leadingTerm(); term != n.machineTerm {
+		n.machineTerm, n.elected, n.locks = term, n.now, map[job][]*lock{}
+	}
+	n.note("%d: loads a machine in term %d", n.id, n.machineTerm)
+	n.stats.Reloads++
+	if len(n.locks) > 0 {
+		n.stats.LockedReloads++
+	}
+	if o.stateIsCompacted() {
+		n.stats.CleanedReloads++
+	}
+}
+
+// stateIsCompacted reports whether the node has removed a record of offsetsTopic.
+func (o observer) stateIsCompacted() bool {
+	topic, exists := o.n.core.Catalog().Lookup(offsetsTopic)
+	if !exists {
+		return false
+	}
+	u, _ := o.n.core.Catalog().Usage(topic.Partitions[0]) // after an error, it is empty
+	found := uint64(0)
+	for _, err := range o.n.reader().Records(context.Background(), topic.Partitions[0], 0, u.End, readpath.Unreserved) {
+		if err != nil {
+			return false
+		}
+		found++
+	}
+	return found < u.End
+}
+
+func (o observer) Acknowledging(acks *share.AckRequest) (applied func()) {
+	r, v := o.request()
+	r.ignoredBefore = map[uint32]uint64{}
+	for _, a := range acks.Acks {
+		if progress, exists := o.n.machine.Shares.Progress(acks.Group, a.Partition, 0); exists && !r.receipts {
+			r.ignoredBefore[a.Partition] = progress.Start
+		}
+	}
+	return func() { o.n.applyAcks(r, acks, v) }
+}
+
+func (o observer) Acquired(h share.Holder, deliveries []share.Delivery) {
+	r, v := o.request()
+	o.n.note("%d: locks for %v in share group %d: %v", o.n.id, h, r.group, deliveries)
+	o.n.addLocks(r, h, deliveries, v)
+}
+
+func (o observer) Settled(deliveries []share.Delivery) {
+	r, v := o.request()
+	o.n.note("%d: settles in share group %d: %v", o.n.id, r.group, deliveries)
+	o.n.settleLocks(r, deliveries, v)
+}
+
+func (o observer) SessionEnded(h share.Holder) {
+	for j := range o.n.locks {
+		o.n.endLocks(j, func(l *lock) bool { return l.holder == h })
+	}
+}
+
+func (o observer) Redriven(partition uint32, failures []share.Failure) {
+	r, v := o.request()
+	o.n.note("%d: redrives partition %d in share group %d: %v", o.n.id, partition, r.group, failures)
+	for _, f := range failures {
+		for _, j := range jobsIn(r.group, partition, []share.Range{{First: f.First, End: f.End}}) {
+			v.redriven = append(v.redriven, redrivenJob{j, o.n.attempts[j]})
+			o.n.reserve(v, j, "", 0)
+		}
+	}
+}

@@ -1,0 +1,225 @@
+package sim
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/gather"
+	"github.com/zue-log/zue/replication/history"
+	readpath "github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/replication/planted"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// brokerNode implements the methods of broker.Node that the coordinator needs. The others panic. It gives each record of the
+// coordinator a name, so that all checks of records cover them.
+type brokerNode struct {
+	broker.Node
+	n *node
+}
+
+func (b brokerNode) Term() uint64             { return b.n.leadingTerm() }
+func (b brokerNode) Err() error               { return nil }
+func (b brokerNode) Refusal() error           { return b.n.refusal }
+func (b brokerNode) RefusalOfRecords() error  { return b.n.refusalOfRecords }
+func (b brokerNode) Catalog() *catalog.Reader { return b.n.core.Catalog() }
+func (b brokerNode) Damage() int              { return b.n.core.Damage() }
+
+func (b brokerNode) Damaged(e *storage.CorruptionError) {
+	b.n.inCore(func() { b.n.core.Damaged(e) })
+	b.n.tasks.running.sleep(0) // so that Damage counts it
+}
+
+func (b brokerNode) Clocks(context.Context) (low, high int64) {
+	low, high, _ = b.n.core.Clocks()
+	return low, high
+}
+
+// Partitions lets the cleaner overtake a task that loads the machine, and that has just read the end of its topic.
+func (b brokerNode) Partitions() readpath.Reader {
+	if t := b.n.tasks.running; t != nil {
+		t.sleep(t.schedulingDelay())
+	}
+	return b.n.reader()
+}
+
+func (b brokerNode) Barrier(context.Context) (uint64, error) { return b.barrier((*core.Core).Barrier) }
+
+func (b brokerNode) Drain(context.Context) error {
+	_, err := b.barrier((*core.Core).Drain)
+	return err
+}
+
+func (b brokerNode) barrier(start func(*core.Core, *core.Barrier)) (end uint64, err error) {
+	done := make(chan error, 1)
+	barrier := &core.Barrier{Tag: func(barrier *core.Barrier) { done <- barrier.Err }}
+	b.n.inCore(func() { start(b.n.core, barrier) })
+	err = b.n.await(done)
+	return barrier.End, err
+}
+
+func (b brokerNode) Append(_ context.Context, a *core.Append) error {
+	done := make(chan error, 1)
+	b.n.appendAt(gather.AnyTerm, a, func(a *core.Append) { done <- a.Err })
+	return b.n.await(done)
+}
+
+func (b brokerNode) ChangeTopics(ctx context.Context, changes []catalog.Change) (refused []error, err error) {
+	a := core.NewChanges(changes...)
+	err = b.Append(ctx, a)
+	return a.ChangeErrors, err
+}
+
+// AppendShared gets the batches of transactions. A transaction may end between the coordinator's check and that of the core.
+func (b brokerNode) AppendShared(a *core.Append, next gather.Next, done func(*core.Append)) {
+	if rng := b.n.stream("late batches"); rng.IntN(3) == 0 {
+		t := b.n.tasks.running
+		t.sleep(rng.between(0, 200*time.Millisecond) + t.schedulingDelay())
+	}
+	b.n.appendShared(a, next, done)
+}
+
+// AppendRecordsAt gets the changes of the machine.
+func (b brokerNode) AppendRecordsAt(term uint64, r gather.Records, next gather.Next, done gather.Done) {
+	records := slices.Concat(r.Ordinary, r.Control)
+	names, decision := b.nameChange(records), b.n.currentDecision(r.Control)
+	for _, name := range names {
+		b.n.decisions[name] = decision
+	}
+	op := b.recordAppend(r.Partition, names)
+	r.Ordinary, r.Control = records[:len(r.Ordinary)], records[len(r.Ordinary):]
+	b.n.appendRecordsAt(term, r, next, func(first uint64, leader core.NodeID, err error) {
+		b.recordOutcome(op, r.End, err)
+		done(first, leader, err)
+	})
+}
+
+// AppendAt gets the changes that have results or dead letters. The first batch has the records of the machine.
+func (b brokerNode) AppendAt(term uint64, a *core.Append, done func(*core.Append)) {
+	var bodies [][]byte
+	var ops []*history.Operation
+	rest := a.Data[core.Headroom(len(a.Batches)):]
+	for i := range a.Batches {
+		row, name := &a.Batches[i], b.nameOutputs
+		if i == 0 {
+			name = b.nameChange
+		}
+		body, names := b.withNames(rest[:row.Length], name)
+		rest = rest[row.Length:]
+		row.Checksum = batch.Checksum(body)
+		bodies = append(bodies, body)
+		ops = append(ops, b.recordAppend(row.Partition, names))
+	}
+	if b.n.stream("refused results").chance(15) { // as if the topic were deleted: the core refuses the entry, and the node loads its machine again
+		a.Batches[1].Partition = math.MaxUint32
+	}
+	named := core.NewAppend(a.Batches, bodies...)
+	a.Batches, a.Data = named.Batches, named.Data
+	b.n.appendAt(term, a, func(a *core.Append) {
+		for i, op := range ops {
+			b.recordOutcome(op, a.Batches[i].First, cmp.Or(a.Err, a.Batches[0].Err))
+		}
+		done(a)
+	})
+}
+
+// withNames returns a copy of a batch in which a function has named the records.
+func (b brokerNode) withNames(body []byte, name func([]batch.Record) []string) (named []byte, names []string) {
+	var records []batch.Record
+	reader, err := batch.NewReader(body, 0)
+	for more := err == nil; more; {
+		var r batch.Record
+		if more, err = reader.Next(&r); more {
+			r.Headers = slices.Clone(r.Headers)
+			records = append(records, r)
+		}
+	}
+	if err != nil {
+		b.n.violated("the coordinator of node %d appends a malformed batch: %v", b.n.id, err)
+	}
+	names = name(records)
+	named = batch.Append(nil, records, b.n.clock().UnixMilli())
+	if batch.Control(body) {
+		batch.MarkControl(named)
+	}
+	return named, names
+}
+
+// nameChange names the records of a change, and tells the model what the change means for jobs.
+func (b brokerNode) nameChange(records []batch.Record) (names []string) {
+	n := b.n
+	for i := range records {
+		plantLoss(&records[i], n.tasks.running)
+		names = append(names, b.giveName("state ", &records[i]))
+	}
+	n.verdicts[names[0]] = n.tasks.running.verdict
+	return names
+}
+
+// nameOutputs names results and dead letters, and tells the model their jobs.
+func (b brokerNode) nameOutputs(records []batch.Record) (names []string) {
+	for i := range records {
+		o := b.n.parseOutput(&records[i])
+		name := b.giveName("output ", &records[i])
+		b.n.outputs[name] = o
+		names = append(names, name)
+	}
+	return names
+}
+
+func (b brokerNode) giveName(prefix string, r *batch.Record) string {
+	name := fmt.Sprint(prefix, len(b.n.sent))
+	b.n.sent[name] = b.n.now
+	r.Headers = append([]batch.RecordHeader{{Key: []byte("name"), Value: []byte(name)}}, r.Headers...)
+	return name
+}
+
+// recordAppend adds an append of the coordinator to the history of a partition.
+func (b brokerNode) recordAppend(partition uint32, names []string) *history.Operation {
+	c := &client{world: b.n.world, id: -int(b.n.id) - 1}
+	return c.recordCall(c.known(partition), history.Append, names)
+}
+
+func (b brokerNode) recordOutcome(op *history.Operation, offset uint64, err error) {
+	if err == nil {
+		op.Returned, op.Offset = b.n.now, offset
+	}
+	op.Rejected = err != nil && !maybeApplied(err)
+}
+
+// plantLoss has the planted bugs with which a machine does not find a part of its predecessor's state.
+func plantLoss(r *batch.Record, writer *task) {
+	lost := false
+	if planted.Bug("members not loaded") {
+		lost = bytes.HasPrefix(r.Key, []byte("g"))
+	}
+	if planted.Bug("partitions not loaded") {
+		if epochs := 9; bytes.HasPrefix(r.Key, []byte("gp")) && r.Value != nil {
+			r.Value = append(r.Value[:epochs:epochs], 0, 0)
+		}
+	}
+	if planted.Bug("queues not loaded") {
+		lost = bytes.HasPrefix(r.Key, []byte("q"))
+	}
+	if planted.Bug("parked offsets not loaded") {
+		lost = bytes.HasPrefix(r.Key, []byte("qs"))
+	}
+	if planted.Bug("buried offsets not saved") {
+		_, lost = writer.purpose.(backgroundWork)
+	}
+	if planted.Bug("redrive not saved") {
+		lost = writer.verdict != nil && len(writer.verdict.redriven) > 0
+	}
+	if lost {
+		*r = batch.Record{Key: []byte{'q', 's', 0, 0, 0, 0, 0, 0}} // a tombstone of an unknown queue
+	}
+}

@@ -1,0 +1,265 @@
+package sim
+
+import (
+	"fmt"
+	"log/slog"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/gather"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/cluster"
+	"github.com/zue-log/zue/server/internal/coordinator"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/txn"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// This file runs the server's broker and coordinator on a simulated node: see docs/internals/simulated-server.md.
+
+// offsetsTopic has the state of the groups and the transactional ids.
+const offsetsTopic = wire.OffsetsTopic
+
+// server is the part of a process above its core.
+type server struct {
+	appends        gather.Queue
+	roundScheduled bool
+	answering      uint64 // index of the entry whose callers are being answered
+	// As in replication.Node, the role is that after the core's last output, and the refusals are those of its last tick.
+	role                      core.BasicStatus
+	refusal, refusalOfRecords error
+
+	// The remaining fields are set only in runs with groups or transactions.
+	broker      *broker.Broker
+	coordinator *coordinator.Coordinator
+	machine     *txn.Machine // the last one, which may be loading or dropped
+	machineTerm uint64
+	elected     time.Duration   // when the first machine of that term was made
+	locks       map[job][]*lock // of that term; they may have expired
+}
+
+// startServer starts the upper layers of a new process.
+func (n *node) startServer() {
+	n.server = &server{}
+	if n.plan.groups == noGroups && !n.transacts() {
+		return
+	}
+	const plenty = 1 << 30 // a wait for memory would block the simulation
+	n.broker = broker.New(broker.Options{
+		Log: n.log, Sync: storage.SyncAlways(), Node: brokerNode{n: n}, Cluster: brokerCluster{n: n}, Scheduler: taskScheduler{n},
+		Limits: limit.New(limit.Plan{Requests: plenty, Request: plenty, Appends: plenty, Members: plenty, Offsets: plenty, Transactions: plenty}),
+		Logger: slog.New(slog.DiscardHandler),
+	})
+	n.coordinator = coordinator.New(n.broker, coordinator.Options{
+		OffsetsRetention: time.Hour, TransactionalIDRetention: time.Hour, MaxTransactionTimeout: time.Minute, Observer: observer{n},
+	})
+}
+
+// serve runs a request of an administrator as a new task. The purpose is that of the task.
+func (n *node) serve(purpose any, handle func(*broker.Caller)) { n.serveAfter(0, purpose, handle) }
+
+func (n *node) serveAfter(delay time.Duration, purpose any, handle func(*broker.Caller)) {
+	t := n.startTask(n, delay, func() {
+		caller := n.broker.System()
+		caller.Meter = n.broker.Limits.NewMeter(strconv.Itoa(n.tasks.running.id)) // requests of one owner would wait for each other
+		defer caller.Meter.Close()
+		handle(&caller)
+	})
+	t.purpose = purpose
+}
+
+// askCoordinator sends a request, which handle serves at the node. If it succeeds, the client continues with next.
+func (c *client) askCoordinator(handle func(*node, *broker.Caller) error, next func()) {
+	c.ask(func(n *node, answer func(func())) {
+		n.serve(nil, func(caller *broker.Caller) {
+			if handle(n, caller) == nil { // otherwise the client times out
+				answer(next)
+			}
+		})
+	}, c.done)
+}
+
+// transient reports whether a request has failed because of the cluster's state, so that the client repeats it.
+func transient(err error) bool {
+	return err != nil && slices.Contains([]fault.Kind{
+		fault.NotCoordinator, fault.CoordinatorUnavailable, fault.NotLeader, fault.NotEnoughReplicas,
+		fault.QuorumFailed, fault.Timeout, fault.Overloaded, fault.DiskFull, fault.IO,
+	}, fault.Of(err).Kind)
+}
+
+// setUpGroup creates a topic and changes the settings of a group, as often as necessary. Then it calls start.
+func (w *world) setUpGroup(topic catalog.Change, group string, settings map[string]*string, start func()) {
+	operator := w.addWaitingClient()
+	var try func()
+	try = func() {
+		if !operator.waiting {
+			return
+		}
+		n, _, ok := w.leader()
+		if !ok {
+			w.after(100*time.Millisecond, try)
+			return
+		}
+		w.after(time.Second, try)
+		n.inCore(func() { n.append(core.NewChanges(topic), func(*core.Append) {}) })
+		n.serve(nil, func(caller *broker.Caller) {
+			_, err := broker.Call(caller, api.AlterGroup, api.GroupChange{Group: group, Settings: settings})
+			w.note("%d: sets up group %s: %v", n.id, group, err)
+			if _, exists := w.catalog.Reader().Lookup(topic.Name); err == nil && exists && operator.waiting {
+				operator.waiting = false
+				start()
+			}
+		})
+	}
+	try()
+}
+
+// millis returns a duration as the value of a setting.
+func millis(d time.Duration) *string { return new(fmt.Sprint(d.Milliseconds())) }
+
+// inCore calls the core in a new event, and handles its output.
+func (n *node) inCore(do func()) {
+	n.later(0, func() {
+		do()
+		n.handleReady()
+	})
+}
+
+// leadingTerm returns the term in which the node leads, or else 0.
+func (n *node) leadingTerm() uint64 {
+	if n.role.Role != core.RoleLeader {
+		return 0
+	}
+	return n.role.Term
+}
+
+// updateRole is called after each output of the core.
+func (n *node) updateRole() {
+	former := n.role
+	n.role = n.core.BasicStatus()
+	n.appends.Solo = n.core.Solo()
+	if n.role.Term != former.Term {
+		n.appends.EnterTerm(n.role.Term)
+		n.inCore(n.propose)
+	}
+}
+
+// propose passes the appends that are due to the core.
+func (n *node) propose() { gather.Propose(n.core, n.appends.Take(n.clock()), n.plan.codec) }
+
+// scheduleRound makes the node propose its appends when they are due. The simulated clients are too slow to meet within the
+// millisecond that an entry waits for them, so in some runs, the node takes much longer.
+func (n *node) scheduleRound() {
+	if n.roundScheduled {
+		return
+	}
+	n.roundScheduled = true
+	delay := n.appends.Delay(n.clock())
+	if n.plan.sharedEntries {
+		longest := 300 * time.Millisecond
+		if n.coordinator != nil { // its requests need several entries
+			longest /= 3
+		}
+		delay += n.stream("shared entries").between(0, longest)
+	}
+	n.later(delay, func() {
+		n.roundScheduled = false
+		if n.appends.Waiting() > 2 { // one may be the intruder
+			n.stats.Shared++
+		}
+		n.propose()
+		if n.appends.Waiting() > 0 {
+			n.scheduleRound()
+		}
+		n.handleReady()
+	})
+}
+
+// appendShared is replication.Node.AppendShared.
+func (n *node) appendShared(a *core.Append, next gather.Next, done func(*core.Append)) {
+	if !gather.Shareable(a) {
+		n.appendAt(gather.AnyTerm, a, done)
+		return
+	}
+	n.addIntruder(a.Batches[0].Partition)
+	n.appends.Share(a, next, done, n.clock())
+	n.scheduleRound()
+}
+
+// appendAt is replication.Node.AppendAt.
+func (n *node) appendAt(term uint64, a *core.Append, done func(*core.Append)) {
+	if err := n.appends.AddEntry(term, a, done, n.clock()); err != nil {
+		a.Err = err
+		done(a)
+		return
+	}
+	n.inCore(n.propose)
+}
+
+// appendRecordsAt is replication.Node.AppendRecordsAt.
+func (n *node) appendRecordsAt(term uint64, r gather.Records, next gather.Next, done gather.Done) {
+	n.addIntruder(r.Partition)
+	size, err := r.Check()
+	if err == nil {
+		err = n.appends.AddRecords(term, &r, size, next, done, n.clock())
+	}
+	if err != nil {
+		done(0, 0, err)
+	}
+	n.scheduleRound()
+}
+
+// addIntruder begins a shared entry with a batch of an unknown producer, which must be refused without an effect on the others.
+func (n *node) addIntruder(partition uint32) {
+	if !n.plan.sharedEntries || n.appends.Waiting() > 0 {
+		return
+	}
+	body := batch.Append(nil, []batch.Record{{Value: []byte("intruder")}}, 1)
+	if err := batch.SetProducer(body, catalog.OwnerOf("intruder").Claim(1), 0, 7); err != nil {
+		n.violated("%v", err)
+	}
+	partition = max(partition, 1)
+	if t, _ := n.core.Catalog().Lookup(offsetsTopic); slices.Contains(t.Partitions, partition) {
+		partition++ // only the machine writes to its topic
+	}
+	a := core.NewAppend([]core.Batch{{Partition: partition, Checksum: batch.Checksum(body)}}, body)
+	a.Independent = true
+	if !gather.Shareable(&a) {
+		return
+	}
+	n.appends.Share(&a, gather.NextUnknown, func(a *core.Append) {
+		if a.Err == nil && a.Batches[0].Err == nil {
+			n.violated("node %d has accepted the batch of an unknown producer", n.id)
+		}
+	}, n.clock())
+}
+
+// brokerCluster implements the methods of broker.Cluster that the coordinator needs. The others panic.
+type brokerCluster struct {
+	broker.Cluster
+	n *node
+}
+
+func (c brokerCluster) Alone() bool                      { return c.n.appends.Solo }
+func (c brokerCluster) Leader() core.NodeID              { return c.n.role.Leader.Node() }
+func (c brokerCluster) Observation() cluster.Observation { return cluster.Observation{} }
+func (c brokerCluster) Tick() time.Duration              { return tick }
+
+// NotLeader names no leader, so that the broker forwards no request.
+func (c brokerCluster) NotLeader(core.NodeID) *fault.Error {
+	return fault.New(fault.NotLeader, "this node is not the leader")
+}
+
+func (c brokerCluster) CheckLeader() error {
+	if c.n.leadingTerm() == 0 {
+		return c.NotLeader(0)
+	}
+	return nil
+}
