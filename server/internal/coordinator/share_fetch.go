@@ -35,7 +35,8 @@ type ShareFetch struct {
 	Reset *share.Reset
 	// Decompressed makes batches count for MaxBytes with their length after decompression.
 	Decompressed bool
-	// Existing makes the request fail instead of creating the group.
+	// Existing makes the request fail instead of creating the group, or its first queue in the topic. Like Holder.Receipts,
+	// it is for requests that have all partitions of one topic.
 	Existing bool
 
 	// The request sets Settings and Unfinished, as in [share.Acquisition].
@@ -66,6 +67,7 @@ type shareFetch struct {
 	coordinator *Coordinator
 	caller      *broker.Caller
 	acks        *share.AckRequest // nil without acknowledgements, and once they are committed
+	continues   bool              // the caller has set Existing
 
 	// The partitions without an error, and their bounds before the last step.
 	readable []*SharePartition
@@ -75,7 +77,7 @@ type shareFetch struct {
 // ShareFetch needs the right read on the group and on each topic, and this node must lead. After an error, the holder has got no records,
 // and each acknowledgement has an error unless it is committed.
 func (c *Coordinator) ShareFetch(caller *broker.Caller, request *ShareFetch) error {
-	f := shareFetch{ShareFetch: request, coordinator: c, caller: caller}
+	f := shareFetch{ShareFetch: request, coordinator: c, caller: caller, continues: request.Existing}
 	if len(f.Acks) > 0 {
 		f.acks = &share.AckRequest{Group: f.Group}
 	}
@@ -319,11 +321,11 @@ func (f *shareFetch) startQueues(missing []int, settings *share.Settings) error 
 		case reset.Earliest:
 			offset = bounds.Start
 		case reset.Age != nil && p.Err == nil:
-			searches = append(searches, queueSearch{p, share.Position{Partition: bounds.Number, Width: int32(len(topic.Partitions))}})
+			searches = append(searches, queueSearch{p, share.Position{Partition: bounds.Number, Width: f.widthOf(topic)}})
 			continue
 		}
 		if p.Err == nil {
-			positions = append(positions, share.Position{Partition: bounds.Number, Offset: offset, Width: int32(len(topic.Partitions))})
+			positions = append(positions, share.Position{Partition: bounds.Number, Offset: offset, Width: f.widthOf(topic)})
 		}
 	}
 	if len(searches) > 0 {
@@ -331,10 +333,24 @@ func (f *shareFetch) startQueues(missing []int, settings *share.Settings) error 
 	}
 	var refused error
 	err := c.runner.Write(c.limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
+		// An operator may have deleted the group, or its position in the topic, since the request's last step.
+		if f.Existing && !m.Shares.Has(f.Group) || f.continues && !m.Shares.Reads(f.Group, topic.Partitions) {
+			refused = errGroupDeleted
+			return change, nil
+		}
 		change, refused = m.Shares.Start(now, f.Group, f.caller.Meter.Owner(), positions)
 		return change, nil
 	})
 	return cmp.Or(c.broker.Fault(err), refused)
+}
+
+// widthOf returns the number of a topic's partitions at the time when the group begins to read it. A request for receipts has listed
+// them earlier. If the topic has grown since, the new partitions get no queue now, so they must count as added.
+func (f *shareFetch) widthOf(topic broker.Topic) int32 {
+	if f.Holder.Receipts {
+		return int32(len(f.Partitions))
+	}
+	return int32(len(topic.Partitions))
 }
 
 // acknowledgeIn is [share.Machine.Acknowledge]. It leaves out the dead letters for a topic that was deleted since they were prepared,

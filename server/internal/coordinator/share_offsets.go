@@ -173,7 +173,7 @@ func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics [
 	if err != nil {
 		return c.fault(err)
 	}
-	removed := map[uint32]bool{}
+	removed, count := map[uint32]bool{}, 0
 	for i := range topics {
 		r := &topics[i]
 		t, err := caller.Topic(r.Name)
@@ -183,8 +183,12 @@ func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics [
 		r.Err = fault.New(fault.UnknownTopic, "There is no offset information to delete.")
 		for _, number := range t.Partitions {
 			if _, found := slices.BinarySearch(queues, number); found {
-				removed[number], r.ID, r.Err = true, caller.TopicID(t), nil
+				r.ID, r.Err = caller.TopicID(t), nil
+				count++
 			}
+		}
+		for _, number := range t.Partitions { // all of them, because a worker may begin another queue before the write
+			removed[number] = r.Err == nil
 		}
 	}
 	for more := true; more; {
@@ -199,8 +203,8 @@ func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics [
 			return err
 		}
 	}
-	if len(removed) > 0 {
-		c.broker.LogChange(caller.Origin(), nil, "offsets deleted", "group", group, "count", len(removed))
+	if count > 0 {
+		c.broker.LogChange(caller.Origin(), nil, "offsets deleted", "group", group, "count", count)
 	}
 	return nil
 }
