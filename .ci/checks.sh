@@ -10,7 +10,7 @@ part_lint() {
     step build_tags_are_known
     step modules_are_tidy
     step go vet -tags $suite_tags "${packages[@]}"
-    step go vet -tags level2,planted ./replication/... ./server/groupsim
+    step go vet -tags level2,planted ./replication/... ./server/sim
     step go run honnef.co/go/tools/cmd/staticcheck@v0.8.2 -tags $suite_tags "${packages[@]}"
     step go test -count=1 ./tools/docs ./tools/layers
     step shell_scripts

@@ -26,7 +26,7 @@ suite_race-libraries() {
 # The harness builds the real servers and clients with the race detector too, and collects their reports. The simulator,
 # the core and the watermarks are left out, because they never run two goroutines at once, and would double the time.
 race_tests() {
-    go list "$@" | grep -vE '/(replication/core|server/sim|replication/watermark|server/groupsim)$' |
+    go list "$@" | grep -vE '/(replication/core|server/sim|replication/watermark)$' |
         xargs go test -race -count=1 -timeout 40m -parallel 4
 }
 

@@ -115,8 +115,9 @@ func (b plantedBug) simulate(seed uint64) (err error) {
 func TestProfilesWithoutBugs(t *testing.T) {
 	for _, profile := range Profiles() {
 		t.Run(profile, func(t *testing.T) {
-			for n := range uint64(5) {
-				run(t, profile, firstSeed(t)+n)
+			for n := range uint64(4) {
+				seed := firstSeed(t) + n
+				require.Equal(t, run(t, profile, seed), run(t, profile, seed), "seed %d is not deterministic", seed)
 			}
 		})
 	}

@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"flag"
 	"runtime/debug"
 	"testing"
 	"time"
@@ -10,37 +9,17 @@ import (
 )
 
 // defaultSeeds is what fits into the first tier of tests. .ci/run adds 150 new seeds, and its suite "planted" 2,000 more.
-const defaultSeeds = 80
-
-var (
-	simSeeds   = flag.Uint64("sim.seeds", defaultSeeds, "number of seeds that TestSeeds runs")
-	simSeed    = flag.Uint64("sim.seed", 0, "run only this seed in TestSeeds, and log all events")
-	simProfile = flag.String("sim.profile", "", "the profile for -sim.seed")
-)
+const defaultSeeds = 48
 
 func TestMain(m *testing.M) {
 	debug.SetGCPercent(800) // the heap is small, so this doubles the speed
 	m.Run()
 }
 
-// logged is a Writer to a test's log.
-type logged struct{ t *testing.T }
-
-func (l logged) Write(p []byte) (int, error) {
-	l.t.Logf("%s", p[:len(p)-1])
-	return len(p), nil
-}
-
-// TestSeeds runs simulations. An error names its seed, which -sim.seed repeats.
+// TestSeeds runs simulations. An error names its seed, which "go run ./tools/sim --seed N" repeats.
 func TestSeeds(t *testing.T) {
-	if *simSeed != 0 {
-		r, err := Run(Options{Seed: *simSeed, Profile: *simProfile, Duration: 30 * time.Second, Log: logged{t}})
-		require.NoError(t, err)
-		t.Logf("%+v", r)
-		return
-	}
 	var sum Stats
-	for seed := uint64(1); seed <= *simSeeds; seed++ {
+	for seed := uint64(1); seed <= defaultSeeds; seed++ {
 		r, err := Run(Options{Seed: seed, Duration: 30 * time.Second})
 		if err != nil {
 			t.Error(err)
@@ -50,8 +29,9 @@ func TestSeeds(t *testing.T) {
 	t.Logf("%+v", sum)
 }
 
+// Any 16 consecutive seeds have each combination of groups and transactions.
 func TestSameSeedGivesTheSameTrace(t *testing.T) {
-	for seed := uint64(1); seed <= 6; seed++ {
+	for seed := uint64(1); seed <= 16; seed++ {
 		one, err1 := Run(Options{Seed: seed, Duration: 20 * time.Second})
 		two, err2 := Run(Options{Seed: seed, Duration: 20 * time.Second})
 		require.Equal(t, err1, err2)

@@ -26,7 +26,7 @@ var (
 // A format such as "on %d nodes" prints "on 1 nodes". units.Count chooses the right form.
 func TestPlurals(t *testing.T) {
 	for _, name := range tracked(t) {
-		if !programFile.MatchString(name) || strings.HasSuffix(name, "_test.go") || strings.Contains(name, "/groupsim/") {
+		if !programFile.MatchString(name) || strings.HasSuffix(name, "_test.go") || strings.Contains(name, "server/sim/") {
 			continue
 		}
 		files := token.NewFileSet()

@@ -18,7 +18,7 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// tests/comparison has the answers that Kafka gives too, and server/groupsim the changes of leader at random moments.
+// tests/comparison has the answers that Kafka gives too, and server/sim the changes of leader at random moments.
 
 // scene has a machine with the group "g", its log, a clock, and topics whose ids are the ends of their names.
 type scene struct {
