@@ -19,6 +19,7 @@ type Stats struct {
 	Loaded, FailedLoads                                       int // messages whose entries must be read from the log
 	Crashes, Kills, Stops, Pauses, DiskErrors, FullDisks      int
 	Stalls, Wipes, BitFlips, Partitions, Transfers, Blackouts int
+	Absences                                                  int
 	FailedBoots                                               int
 	Rebuilds                                                  int // damaged logs that were replaced with an empty one
 	Repaired                                                  int // entries
@@ -149,6 +150,7 @@ func (w *world) scheduleFaults() {
 	w.every("removals", p.removals, w.removeNodes)
 	w.every("replacements", p.replaced, w.replaceNode)
 	w.grow()
+	w.scheduleLongLag()
 	w.every("partitions", p.partitions, w.partition)
 	w.every("blackouts", p.blackouts, func(*stream) {
 		w.stats.Blackouts++

@@ -60,13 +60,18 @@ func (w *world) damageAll() {
 // damageEntries flips a bit in up to three entries of sealed segments. It spares the entries in the given ranges, and
 // returns these with the ranges that it has damaged.
 func (n *node) damageEntries(damaged []storage.IndexRange) []storage.IndexRange {
+	return n.damageEntriesAfter(0, damaged)
+}
+
+// damageEntriesAfter is like damageEntries, and also spares the entries up to an index.
+func (n *node) damageEntriesAfter(index uint64, damaged []storage.IndexRange) []storage.IndexRange {
 	sealed := n.log.Sealed()
 	if len(sealed) == 0 {
 		return damaged
 	}
 	var entries []inspect.EntryItem
 	err := inspect.Walk(n.disk, dir, inspect.Options{}, func(item inspect.Item) error {
-		if e, ok := item.(*inspect.EntryItem); ok && e.Entry.Index <= sealed[len(sealed)-1].Last.Index {
+		if e, ok := item.(*inspect.EntryItem); ok && index <= e.Entry.Index && e.Entry.Index <= sealed[len(sealed)-1].Last.Index {
 			entries = append(entries, *e)
 		}
 		return nil

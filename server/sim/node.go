@@ -60,6 +60,8 @@ type node struct {
 	known       []core.Node // with which the process may exchange messages
 	off         bool        // must not boot
 	mount       mount
+	stalled     stalls
+	lagging     bool // see missesRaft
 
 	soloSnapshot *soloSnapshot // nil: none
 
@@ -375,6 +377,10 @@ func (n *node) load(m *core.Message) {
 
 // clean runs the cleaner, and carries out what the core asks of it.
 func (n *node) clean() {
+	if n.stalled.cleaner {
+		n.later(time.Second, n.clean)
+		return
+	}
 	if rng := n.stream("crashes while cleaning"); rng.chance(10) && n.plan.crashes > 0 {
 		n.fault.countdown, n.fault.once = 1+rng.IntN(30), false
 	}
@@ -417,6 +423,9 @@ func (n *node) clean() {
 
 // repair runs a repair and reports it to the core.
 func (n *node) repair(r *core.Repair) {
+	if n.defersRepair(r) {
+		return
+	}
 	size := n.log.Metrics().EntryBytes
 	if r.Copies() {
 		n.copy(r)
@@ -679,7 +688,7 @@ func (w *world) send(m *core.Message) {
 // deliver passes a message to the core of its recipient.
 func (w *world) deliver(m *core.Message) {
 	n := w.nodes[m.To-1]
-	if n.core == nil || w.blocked[[2]core.NodeID{m.From, m.To}] {
+	if n.core == nil || w.blocked[[2]core.NodeID{m.From, m.To}] || w.missesRaft(m) {
 		w.stats.Lost++
 		return
 	}

@@ -79,6 +79,7 @@ type faults struct {
 	freezes     time.Duration // the leader is paused and gets no messages; only in runs with groups
 
 	disaster time.Duration // when only one node's log survives; 0: never
+	absences int           // how often a node is away after the other faults: see checkAbsences
 }
 
 // defaults returns the policy of topics without settings.
@@ -107,6 +108,9 @@ func (w *world) drawPlan() plan {
 	}
 	if p.nodes == 1 && p.bitFlips > 0 {
 		p.disaster = 0 // the model does not know the entries that were damaged for good
+	}
+	if p.absences > 0 {
+		p.away = shortAwayTicks
 	}
 	if p.transactions {
 		p.clients = 1 + p.clients/5 // the transactors take their place
@@ -181,5 +185,6 @@ func (w *world) drawFaults() faults {
 		disaster:  pick(r, 0, 0, 0, time.Duration(5+r.IntN(20))*time.Second),
 	}
 	f.freezes = 2 * f.pauses
+	f.absences = w.drawAbsences()
 	return f
 }

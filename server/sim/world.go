@@ -205,10 +205,12 @@ func (w *world) converge() {
 			w.stats.Settled += w.now - (deadline - timeout)
 			w.stats.Simulated += w.now
 			w.checkEnd()
+			w.checkOldImage()
 			w.checkImportsExpire()
 			w.checkUploaded()
 			w.checkErased()
 			w.checkIdleBucket()
+			w.checkAbsences()
 			w.damageAll()
 			return
 		}

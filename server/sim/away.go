@@ -1,0 +1,354 @@
+package sim
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/storage"
+)
+
+// Most rules of docs/internals/watermarks.md matter only after a long chain of events: a node compacts less than the others, is away
+// while they remove tombstones, comes back, and finds damage before it has caught up. Independent random faults almost never form that
+// chain. The faults in this file therefore wait for each link, and leave the details to the seed.
+
+const (
+	// shortAwayTicks is core.Config.AwayTicks in runs with absences, because waiting takes most of their time.
+	shortAwayTicks = 30
+	// patience is how long a fault waits for the situation that it needs. It then continues anyway.
+	patience = 2 * minBound
+)
+
+// drawAbsences returns how often a node is away at the end of the run. Only one run in four has absences, because they
+// make it about a third slower.
+func (w *world) drawAbsences() int {
+	return pick(w.stream("plan of the absences"), 0, 0, 0, 3)
+}
+
+// runUntilTrue runs events until a condition holds, or the time is up. It reports whether the condition holds.
+func (w *world) runUntilTrue(limit time.Duration, condition func() bool) bool {
+	deadline := w.now + limit
+	for !condition() {
+		if w.now >= deadline {
+			return false
+		}
+		w.runUntil(w.now + tick)
+	}
+	return true
+}
+
+// spareFollower returns a random follower without which the cluster can still append and repair, or nil.
+func (w *world) spareFollower(rng *stream) *node {
+	leader, status, ok := w.leader()
+	if !ok || len(status.Voters) < max(3, w.plan.quorum+1) {
+		return nil
+	}
+	candidates := slices.DeleteFunc(w.running(), func(n *node) bool { return n == leader || n.id == 1 }) // 1 is the preferred leader
+	if len(candidates) == 0 {
+		return nil
+	}
+	return pick(rng, candidates...)
+}
+
+// missesRaft reports whether a message is lost because its sender or recipient is lagging. Such a node exchanges only the
+// messages of repairs and state transfers. It is therefore away, but still sends and receives segments, with its old watermarks.
+func (w *world) missesRaft(m *core.Message) bool {
+	switch m.Kind {
+	case core.KindFetch, core.KindEntries, core.KindCopy, core.KindStored:
+		return false
+	}
+	return w.nodes[m.From-1].lagging || w.nodes[m.To-1].lagging
+}
+
+// scheduleLongLag makes a node be away among the other faults and the workloads, so that it also misses the removal of aborted
+// batches. It may come back with damage.
+func (w *world) scheduleLongLag() {
+	if w.plan.absences == 0 {
+		return
+	}
+	rng := w.stream("long lag")
+	w.after(rng.between(w.opts.Duration/4, w.opts.Duration/2), func() {
+		n := w.spareFollower(rng)
+		if n == nil {
+			return
+		}
+		w.note("%d: lags", n.id)
+		n.lagging = true
+		w.after(rng.between(w.opts.Duration/4, w.opts.Duration/2), func() {
+			w.note("%d: no longer lags", n.id)
+			n.lagging = false
+			if w.plan.bitFlips > 0 {
+				n.flipIfSpare()
+			}
+		})
+	})
+}
+
+// absences is the state of the phase in which one node leaves the cluster and comes back, several times.
+type absences struct {
+	*world
+	rng      *stream
+	absentee *node
+	others   []*node
+	writer   *client
+	topic    string               // each absence has its own, so that later records cannot hide a key that has come back
+	damaged  []storage.IndexRange // on any node
+}
+
+// checkAbsences combines absences of a node with damage, changes of cleanup.policy, and interrupted repairs and state transfers.
+// It runs after the other faults, because only then can it leave a good copy of each entry. In the end, all damage must be
+// repaired, and no deleted key may have come back.
+func (w *world) checkAbsences() {
+	if w.plan.absences == 0 {
+		return
+	}
+	a := &absences{world: w, rng: w.stream("absences")}
+	a.absentee = w.spareFollower(a.rng)
+	if a.absentee == nil || !w.clocksAreRight() {
+		return
+	}
+	a.others = slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n == a.absentee })
+	a.writer = &client{world: w, rng: a.rng, id: len(w.clients) + 1, producer: -1} // the probes use the id before it
+	a.writer.afterRequest = func() { a.writer.waiting = false }
+	for range w.plan.absences {
+		a.fallBehind()
+		a.stayAway()
+		a.comeBack()
+		w.stats.Absences++
+	}
+	w.note("the absences are over")
+	a.absentee.resumeRepairs()
+	for _, n := range w.nodes {
+		n.stalled.cleaner = false
+		n.lagging = false
+	}
+	w.awaitRepairs(func() {})
+	for _, n := range w.nodes {
+		n.checkTopics()
+	}
+}
+
+// fallBehind fills a new topic, which all nodes except the absentee then compact.
+func (a *absences) fallBehind() {
+	a.absentee.stalled.cleaner = true
+	a.created++
+	a.topic = fmt.Sprintf("topic-%d", a.created)
+	a.change(catalog.Change{Op: catalog.Create, Name: a.topic, Partitions: 1, Settings: []catalog.SettingValue{
+		{Setting: catalog.CleanupPolicy, Value: "compact"},
+		{Setting: catalog.DeleteRetentionMillis, Value: "0"},
+		{Setting: catalog.MaxCompactionLagMillis, Value: "3000"},
+	}})
+	created := a.lastCommitted
+	a.write(8 + a.rng.IntN(8))
+	a.runUntilTrue(patience, func() bool {
+		return !slices.ContainsFunc(a.others, func(n *node) bool {
+			return n.core != nil && !n.lagging && n.core.Watermarks().Report().Compacted.Highest() <= created
+		})
+	})
+	if !a.repairsWhileBehind() && a.rng.IntN(4) == 0 {
+		a.damageAndRestart(created) // the others have cleaned these entries, but the absentee has its checkpoint in the same segment
+		a.runUntil(a.now + time.Second)
+	}
+}
+
+// stayAway disconnects the absentee until the leader has raised the limit for tombstones without it.
+func (a *absences) stayAway() {
+	a.note("%d: is away", a.absentee.id)
+	for _, n := range a.others {
+		a.blocked[[2]core.NodeID{n.id, a.absentee.id}] = true
+		a.blocked[[2]core.NodeID{a.absentee.id, n.id}] = true
+	}
+	// If the leader does not clean, raft can still send the missing entries. The absentee then keeps its old records, and is behind.
+	// Otherwise it needs a state transfer.
+	leader, status, ok := a.leader()
+	if !ok {
+		return
+	}
+	leader.stalled.cleaner = a.rng.IntN(2) == 0
+	if a.repairsWhileBehind() {
+		leader.stalled.cleaner = a.rng.IntN(5) > 0 // a state transfer would end that repair
+	}
+	// A large cluster can spare a second node. This one is the first that the absentee asks after the preferred leader.
+	if second := a.others[1]; second != leader && len(status.Voters) >= max(5, a.plan.quorum+2) {
+		second.lagging = true
+	}
+	left := a.lastCommitted
+	a.write(3)
+	a.runUntilTrue(patience, func() bool {
+		limits := a.catalog.Reader().Watermarks()
+		return limits.Clean > left && limits.LastRaise > left
+	})
+	if !leader.stalled.cleaner {
+		a.runUntilTrue(patience, func() bool { return leader.base > left })
+	}
+	for _, policy := range pick(a.rng, nil, nil, []string{"delete"}, []string{"delete", "compact"}) {
+		setting := catalog.SettingValue{Setting: catalog.CleanupPolicy, Value: policy}
+		a.change(catalog.Change{Op: catalog.Alter, Name: a.topic, Settings: []catalog.SettingValue{setting}})
+	}
+}
+
+// repairsWhileBehind reports whether the absentee is behind, and has stalled in a repair.
+func (a *absences) repairsWhileBehind() bool {
+	x := a.absentee
+	return x.core != nil && x.core.Behind() && len(x.stalled.waitingSteps) > 0
+}
+
+// comeBack connects the absentee again, damages logs, and interrupts the repairs or the state transfer that follow.
+func (a *absences) comeBack() {
+	x := a.absentee
+	a.note("%d: is back", x.id)
+	clear(a.blocked)
+	if len(x.stalled.waitingSteps) == 0 && a.rng.IntN(2) == 0 {
+		a.repairWhileLagging()
+	}
+	if !x.stalled.repairs {
+		x.stallRepairsAfter(a.rng.IntN(4))
+	}
+	a.runUntil(a.now + a.rng.between(0, 2*time.Second))
+	for _, n := range a.others {
+		n.stalled.cleaner = false
+	}
+	if a.rng.IntN(2) == 0 {
+		a.runUntil(a.now + 3*time.Second) // the leader removes its tombstones too
+	}
+	if len(x.stalled.waitingSteps) > 0 && a.rng.IntN(2) == 0 {
+		x.stalled.cleaner = false // it may merge the segment that the repair is about to replace
+		a.runUntil(a.now + time.Second)
+	}
+	x.resumeRepairs()
+	if a.rng.IntN(4) == 0 {
+		a.damageAndRestart(a.catalog.Reader().Watermarks().Tombstones.Highest())
+	} else {
+		a.damage(x)
+	}
+	for _, n := range a.others {
+		if a.rng.IntN(2) == 0 {
+			a.damage(n)
+		}
+	}
+	a.interrupt()
+	x.stalled.cleaner = a.rng.IntN(2) == 0
+	a.runUntil(a.now + a.rng.between(0, 2*time.Second))
+}
+
+// repairWhileLagging lets the absentee find damage before it has heard of the raise.
+func (a *absences) repairWhileLagging() {
+	x := a.absentee
+	x.resumeRepairs()
+	x.lagging = true
+	if x.core != nil && a.rng.IntN(3) > 0 {
+		a.damageAndRestart(x.core.Catalog().Watermarks().Clean)
+	} else {
+		a.damage(x)
+	}
+	a.runUntil(a.now + a.rng.between(0, time.Second))
+	x.lagging = false
+}
+
+// interrupt disturbs the absentee's repair or state transfer.
+func (a *absences) interrupt() {
+	x := a.absentee
+	if a.others[1].lagging {
+		a.others[0].stallReads(x, 2*time.Second) // so that the absentee asks the lagging node
+	}
+	switch a.rng.IntN(7) {
+	case 0, 1, 2: // it continues after the next absence
+		x.stallRepairsAfter(2 + a.rng.IntN(3))
+	case 3, 4:
+		for _, n := range a.others {
+			n.stallReads(x, a.rng.between(0, patience))
+		}
+	case 5:
+		a.runUntil(a.now + a.rng.between(0, 3*tick))
+		if x.core != nil {
+			x.crash()
+		}
+	}
+}
+
+// damage damages entries of a node that are not damaged on any other node, and lets its scrub find them.
+func (a *absences) damage(n *node) {
+	if n.core == nil {
+		return
+	}
+	if !n.damaged || n.undamaged() {
+		a.damaged = n.damageEntries(a.damaged)
+	}
+	n.scrubOnce()
+}
+
+// damageAndRestart damages the absentee's log after an index, and restarts the absentee. If it loads its catalog from
+// the damaged entries, the catalog is older than its files until the damage is repaired.
+func (a *absences) damageAndRestart(after uint64) {
+	x := a.absentee
+	if x.core == nil || x.core.Status().Committed <= after {
+		return
+	}
+	if _, err := x.log.Roll(); err != nil { // only damage in a sealed segment can be told from a torn write
+		return
+	}
+	a.damaged = x.damageEntriesAfter(after, a.damaged)
+	x.kill()
+	x.boot()
+	a.damage(x)
+}
+
+// write appends this many batches to the topic of the present absence.
+func (a *absences) write(batches int) {
+	topic, exists := a.catalog.Reader().Lookup(a.topic)
+	if !exists {
+		return
+	}
+	for range batches {
+		r := &request{}
+		a.writer.add(r, a.known(topic.Partitions[0]))
+		a.askLeader(func() { a.writer.tryAppend(r, r.recordFailure, a.writer.done) })
+	}
+}
+
+// change tries to create or alter a topic.
+func (a *absences) change(change catalog.Change) {
+	request := core.NewChanges(change)
+	a.askLeader(func() {
+		a.writer.submit(request, func() { a.writer.changed(change, request.ChangeErrors[0]) })
+	})
+}
+
+// askLeader lets the writer send a request to the leader, and waits for the response or the timeout.
+func (a *absences) askLeader(send func()) {
+	if leader, _, ok := a.leader(); ok {
+		a.writer.target = int(leader.id) - 1
+	}
+	a.writer.waiting = true
+	send()
+	a.runUntilTrue(clientTimeout, func() bool { return !a.writer.waiting })
+}
+
+// checkOldImage starts a follower on an image of its disk that still has aborted batches, after the cluster has forgotten their ranges.
+// The node must not serve these batches. An old image can also make a node vote twice, so this fault needs a stable leader.
+func (w *world) checkOldImage() {
+	forgotten := func() bool { return w.catalog.Reader().Transactions().AbortedRanges() == 0 }
+	if forgotten() || w.plan.bound == 0 { // without a bound, an idle cluster keeps its aborted batches
+		return
+	}
+	x := w.spareFollower(w.stream("old images"))
+	if x == nil || x.damaged {
+		return
+	}
+	// The image must have all entries that the leader cleans, because a state transfer would replace the aborted batches.
+	x.stalled.cleaner = true
+	w.runUntil(w.now + patience)
+	image := x.disk.Crash(nil)
+	x.stalled.cleaner = false
+	if w.runUntilTrue(patience, func() bool { return forgotten() && w.agreed() }) {
+		w.note("%d: gets an old image of its disk", x.id)
+		x.kill()
+		x.diskLost()
+		x.disk = image
+		x.truncatedFrom = 1 // checkRecovery does not know which entries the image has
+	}
+	w.awaitRepairs(func() {})
+	x.checkTopics()
+}
