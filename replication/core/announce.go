@@ -1,6 +1,10 @@
 package core
 
-import "go.etcd.io/raft/v3"
+import (
+	"go.etcd.io/raft/v3"
+
+	"github.com/zue-log/zue/replication/planted"
+)
 
 // raft uses a new membership only when it knows that the change is committed, and it learns that only from a leader. A node
 // that has missed the commit, or forgotten it in a crash, may thus wait for the votes of nodes that no longer exist. If it has
@@ -42,6 +46,7 @@ func (c *Core) learnCommit(m *Message) {
 	if m.Term > c.st.term {
 		c.st.term, c.st.vote = m.Term, 0
 	}
+	planted.Rare("election: learns a commit without a leader")
 	c.st.commit = m.Committed.Index
 	c.completeAll(ErrQuorumFailed)
 	c.role, c.rn, c.leader = raft.StateFollower, nil, 0

@@ -107,6 +107,7 @@ func (c *Core) startCopy(s *snapshot) {
 func (c *Core) continueCopy() {
 	from := max(c.log.FirstPlace().Index, min(c.st.commit, c.log.LastPlace().Index))
 	if from == c.st.target.Index { // the node has stopped after the last step
+		planted.Rare("transfer: restarts after its last write")
 		c.endCopy()
 		return
 	}
@@ -167,10 +168,12 @@ func (c *Core) tickCopy() {
 			return
 		}
 		if exhausted := p.pass(p.members); exhausted && c.st.target.Index == 0 {
+			planted.Rare("repair: no member sends the segment")
 			c.dropCopier()
 			c.postponeRepair()
 			return
 		}
+		planted.Rare("recipient: asks another member after a timeout")
 		c.requestCopy()
 	}
 	if c.rn == nil {
@@ -241,6 +244,7 @@ func (c *Core) useStored() {
 	case !c.helps(m):
 		c.askNext()
 	case !c.watermarks.Durable().MayDropTiered(m.Source.Tiered):
+		planted.Rare("recipient: saves the Tiered of the sender")
 		c.watermarks.InheritTiered(m.Source.Tiered)
 		p.next = m
 		c.saveBeforeCopy(c.useStored)
@@ -299,6 +303,7 @@ func (c *Core) stepCopied(r *Repair) {
 		p.job.err = cmp.Or(r.err, p.job.err)
 	}
 	if p != c.copier {
+		planted.Rare("recipient: a write ends after its repair or transfer was abandoned")
 		p.discard()
 		return
 	}
@@ -310,6 +315,7 @@ func (c *Core) stepCopied(r *Repair) {
 		c.dropCopier()
 		c.replaceSegment(p.end.Index)
 	case r.err != nil:
+		planted.Rare("recipient: begins a segment again after an error")
 		p.after, p.next, p.asked = p.finished, nil, c.ticks // tickCopy asks another member
 	case r.stored == nil:
 		c.askNext()

@@ -41,6 +41,7 @@ func (c *Core) mayBeOutdated(p PeerID) bool {
 
 // startEmpty stops raft, and makes the node join again with an empty log.
 func (c *Core) startEmpty() {
+	planted.Rare("outdated: joins again with an empty log")
 	c.stopRaft()
 	c.leader = 0
 	if err := c.startIncomplete(c.visible); err != nil {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 )
@@ -253,6 +254,7 @@ func (c *Core) retryRepair() {
 		c.requestEntries()
 		return
 	}
+	planted.Rare("repair: no member sends the damaged entries")
 	job.skipped = true
 	c.nextRange()
 }
@@ -326,6 +328,7 @@ func (c *Core) takeEntries(msg *Message) error {
 		return nil
 	}
 	if cleaned {
+		planted.Rare("repair: the sender has cleaned the damaged entries")
 		c.replaceCleaned(msg.From, next, msg.FirstIndex)
 		return nil
 	}

@@ -5,6 +5,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 )
@@ -38,12 +39,14 @@ func (c *Core) replaceCleaned(member NodeID, index, keep uint64) {
 		c.replaceDamaged(index)
 		return
 	}
+	planted.Rare("repair: the segment may not be replaced yet")
 	last := s.Last.Index
 	if !sealed { // a deadline has made the member clean entries that are in this node's active segment
 		last, _ = c.log.Roll() // after an error, the next attempt comes here again
 	}
 	c.repairs.checkpoint = max(c.repairs.checkpoint, last)
 	if c.heldForUpload(last) {
+		planted.Rare("repair: waits for the upload")
 		c.awaitUpload(member)
 	}
 	c.retryRepair()

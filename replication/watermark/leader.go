@@ -1,5 +1,7 @@
 package watermark
 
+import "github.com/zue-log/zue/replication/planted"
+
 // Member is what a leader knows about another voter or learner.
 type Member struct {
 	Match     uint64   // index of the last entry that it has
@@ -32,6 +34,8 @@ func (p *Plan) Include(m Member) {
 	}
 	if !m.Away || m.Reachable { // a raise would make a member that has come back begin its state transfer again
 		p.grant.Tombstones = p.grant.Tombstones.Min(m.Compacted)
+	} else {
+		planted.Rare("leader: ignores a member that is away")
 	}
 }
 

@@ -11,6 +11,8 @@
 // The package has no I/O, clock or goroutines. Its types are comparable values, and are not safe for concurrent use.
 package watermark
 
+import "github.com/zue-log/zue/replication/planted"
+
 // Limits says what the nodes of a cluster may remove. It is a function of the log, and the zero value permits nothing.
 type Limits struct {
 	// Clean is the index up to which segments may be rewritten. It never decreases.
@@ -83,6 +85,7 @@ type View struct {
 // aged is the value that v.Tombstones had one delete.retention.ms ago. [Topic.Removable] adds the other conditions.
 func (v View) PermittedTombstones(durable State, aged PerTopic) PerTopic {
 	if durable.UsedRaise < v.LastRaise {
+		planted.Rare("cleaner: keeps tombstones until the raise is saved")
 		return PerTopic{} // after a crash, the node would not know that tombstones are missing
 	}
 	// Only the saved Compacted allows for the old records that an unfinished repair has admitted, but has not written yet.

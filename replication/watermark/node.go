@@ -1,5 +1,7 @@
 package watermark
 
+import "github.com/zue-log/zue/replication/planted"
+
 // State has the watermarks that a node saves in its state file. They describe its own files.
 type State struct {
 	// Progress may be lower than the truth. The saved Purged is also a promise: the log never gets an aborted batch up to there again.
@@ -56,6 +58,7 @@ func (n *Node) Report() Progress {
 func (n *Node) NoteProgress(v View, p Progress, repair *Repair, transferring bool) {
 	p.Compacted = n.replaced.limit(p.Compacted) // the tracker does not know yet
 	if repair != nil {
+		planted.Rare("cleaner: reports its progress during a repair")
 		p.Compacted = repair.admitted.limit(p.Compacted)
 	}
 	// After a state transfer, the cleaner begins at 0. Without this rule, all topics would wait until it has finished the slowest one.

@@ -1,5 +1,7 @@
 package watermark
 
+import "github.com/zue-log/zue/replication/planted"
+
 // Repair has the watermarks of a repair that replaces a damaged segment with cleaned entries from several nodes. It is not saved:
 // after a crash, the node has either the old segment or the new one, and its saved state is true of both. The zero value
 // is a repair that has just begun.
@@ -14,7 +16,19 @@ func (r *Repair) MayKeepOwnEntries() bool { return r.fromStartAt == 0 }
 
 // MayMix reports whether a repair may use this source: both nodes know the same raise, which this node has saved.
 func (n *Node) MayMix(v View, from Source) bool {
-	return n.knowsUsedRaise(v) && from.Raise == v.LastRaise && from.Raise <= n.durable.UsedRaise
+	if !n.knowsUsedRaise(v) {
+		planted.Rare("repair: the node has not replayed the raise that it has used")
+		return false
+	}
+	if from.Raise != v.LastRaise {
+		planted.Rare("repair: the sender knows another raise")
+		return false
+	}
+	if from.Raise > n.durable.UsedRaise {
+		planted.Rare("repair: the raise is not saved yet")
+		return false
+	}
+	return true
 }
 
 // Admission says what a repair must do with the entries of another node.
@@ -36,9 +50,11 @@ const (
 // Admit decides about the entries after an index, from a source that has passed [Node.MayMix].
 func (n *Node) Admit(v View, r *Repair, from Source, after uint64) Admission {
 	if r.fromStartAt > 0 && r.fromStartAt != from.Raise {
+		planted.Rare("repair: gives up after another raise")
 		return GiveUp
 	}
 	if r.fromStartAt == 0 && n.Behind(v) && after < v.Tombstones.Highest() {
+		planted.Rare("repair: a node that is behind replaces all earlier segments")
 		*r = Repair{fromStartAt: from.Raise}
 		return ReplaceFromStart
 	}
@@ -46,6 +62,7 @@ func (n *Node) Admit(v View, r *Repair, from Source, after uint64) Admission {
 	if mix == r.admitted {
 		return Write
 	}
+	planted.Rare("repair: saves its progress before it writes")
 	r.admitted = mix
 	n.allowFor(v, r)
 	return SaveFirst

@@ -1,5 +1,7 @@
 package watermark
 
+import "github.com/zue-log/zue/replication/planted"
+
 // Source has the watermarks with which a node sends cleaned entries to another one, for a [Repair] or a [Transfer].
 type Source struct {
 	// Compacted is the sender's progress from before it read the entries.
@@ -18,7 +20,15 @@ type Source struct {
 
 // Offer is called before the node reads cleaned entries for another node. It returns false if the node must not send any.
 func (n *Node) Offer(v View) (Source, bool) {
-	if !n.knowsUsedRaise(v) || n.Behind(v) || n.Outdated(v) {
+	if !n.knowsUsedRaise(v) {
+		planted.Rare("sender: has not replayed the raise that it has used")
+		return Source{}, false
+	}
+	if n.Behind(v) {
+		planted.Rare("sender: is behind")
+		return Source{}, false
+	}
+	if n.Outdated(v) {
 		return Source{}, false
 	}
 	return Source{
@@ -39,7 +49,15 @@ func (n *Node) knowsUsedRaise(v View) bool { return v.Complete && v.Applied >= n
 func (s *Source) Confirm(v View, durable State, decided uint64) bool {
 	s.Decided = max(s.Decided, decided)
 	s.Tiered = durable.Tiered
-	return v.Complete && v.LastRaise == s.Raise && durable.setbacks <= s.setbacks
+	if !v.Complete || v.LastRaise != s.Raise {
+		planted.Rare("sender: the raise has changed since the offer")
+		return false
+	}
+	if durable.setbacks > s.setbacks {
+		planted.Rare("sender: its progress has fallen since the offer")
+		return false
+	}
+	return true
 }
 
 // KeepsPurged reports whether the node can accept entries up to index through without breaking its promise of Purged.
@@ -62,21 +80,37 @@ type Transfer struct {
 }
 
 // Prefers reports whether a source knows at least the raise of the entries so far. Otherwise the transfer should try other sources first.
-func (t Transfer) Prefers(from Source) bool { return from.Raise >= t.SourceRaise }
+func (t Transfer) Prefers(from Source) bool {
+	if from.Raise < t.SourceRaise {
+		planted.Rare("transfer: the sender knows only an earlier raise")
+		return false
+	}
+	return true
+}
 
 // MayContinue reports whether a transfer may add entries of this source to the log. If not, call [Node.RestartTransfer].
 func (n *Node) MayContinue(t Transfer, from Source) bool {
-	return from.Raise == t.SourceRaise && from.Forgotten <= n.current.Purged
+	if from.Forgotten > n.current.Purged {
+		planted.Rare("transfer: the sender has forgotten more aborted ranges")
+		return false
+	}
+	return from.Raise == t.SourceRaise
 }
 
 // RestartTransfer adapts a transfer to a source. The caller must then empty the log, with [Node.BeginReset].
 func (n *Node) RestartTransfer(t *Transfer, from Source) {
+	if t.SourceRaise > 0 && t.SourceRaise != from.Raise {
+		planted.Rare("transfer: begins again with another raise")
+	}
 	t.SourceRaise = from.Raise
 	n.current.Purged = max(n.current.Purged, from.Forgotten)
 }
 
 // FinishTransfer is called when the log ends at the snapshot. The caller must save the state before it uses the log.
 func (n *Node) FinishTransfer(t Transfer) {
+	if t.LeaderMetRaise < t.SourceRaise {
+		planted.Rare("transfer: ends with a raise that the leader had not met")
+	}
 	n.current.UsedRaise = max(n.current.UsedRaise, t.SourceRaise)
 	n.current.MetRaise = min(t.SourceRaise, t.LeaderMetRaise)
 }

@@ -1,6 +1,10 @@
 package watermark
 
-import "math"
+import (
+	"math"
+
+	"github.com/zue-log/zue/replication/planted"
+)
 
 // History has the watermarks that follow from the changes of a topic's cleanup.policy. It is zero if there were none.
 type History struct {
@@ -64,6 +68,7 @@ func (t Topic) Resume(compacted uint64) uint64 {
 	case compacted >= t.Frozen:
 		return t.Frozen
 	}
+	planted.Rare("cleaner: is below Frozen after compaction was turned on again")
 	return 0
 }
 
