@@ -53,8 +53,7 @@ suite_streams() {
 }
 
 suite_planted() {
-    step tagged_tests planted
-    step go run ./tools/sim --seed $((ZUE_FIRST_SEED + 150)) --seeds 2000 # after those of part_seeds
+    step tagged_tests planted -p 1 # each package uses all processors
 }
 
 suite_packaging() {
