@@ -230,3 +230,20 @@ func TestEmptiedCatalog(t *testing.T) {
 	assert.False(t, offer.Confirm(View{}, n.Durable(), 0))
 	assert.False(t, offer.Confirm(first, n.BeginReset(View{}, 0, 0), 0))
 }
+
+// A sender that does not know yet whether a transaction has aborted cannot leave out its batches.
+func TestPurgedNodeRefusesUndecidedEntries(t *testing.T) {
+	n := NewNode(State{Progress: Progress{Purged: 20}})
+	require.False(t, n.KeepsPurged(Source{Decided: 19}, 30))
+	require.True(t, n.KeepsPurged(Source{Decided: 20}, 30), "the node has promised nothing about later entries")
+	require.True(t, n.KeepsPurged(Source{Decided: 19}, 19), "all entries that were sent are decided")
+}
+
+// An outdated node would send the batches of a forgotten range as if they were committed.
+func TestOutdatedNodeOffersNothing(t *testing.T) {
+	n := NewNode(State{Progress: Progress{Purged: 20}})
+	_, ok := n.Offer(View{Complete: true, Forgotten: 20})
+	require.True(t, ok)
+	_, ok = n.Offer(View{Complete: true, Forgotten: 21})
+	require.False(t, ok)
+}
