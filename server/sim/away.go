@@ -124,10 +124,22 @@ func (w *world) checkAbsences() {
 		n.stalled.cleaner = false
 		n.lagging = false
 	}
-	w.awaitRepairs(func() {})
+	w.awaitRepairs(repairTimeout+a.timeToReplaceFromStart(), func() {})
 	for _, n := range w.nodes {
 		n.checkTopics()
 	}
+	w.runUntilTrue(repairTimeout, func() bool { return w.agreed() && !a.absentee.core.Behind() }) // for the next check
+}
+
+// timeToReplaceFromStart returns the additional time that the repairs may take on slow hardware. While a node is behind, it replaces
+// all earlier segments once for each damaged one, and it may stay behind until the last of these repairs.
+func (a *absences) timeToReplaceFromStart() time.Duration {
+	segments := 0
+	for _, n := range a.running() {
+		segments = max(segments, len(n.log.Sealed()))
+	}
+	perSegment := 2 * (repairSyncs*a.plan.syncTime + a.plan.roundTrip) // it also saves its state, and may need a second sender
+	return time.Duration(len(a.damaged)*segments) * perSegment
 }
 
 // fallBehind fills a new topic, which all nodes except the absentee then compact.
@@ -349,6 +361,6 @@ func (w *world) checkOldImage() {
 		x.disk = image
 		x.truncatedFrom = 1 // checkRecovery does not know which entries the image has
 	}
-	w.awaitRepairs(func() {})
+	w.awaitRepairs(repairTimeout, func() {})
 	x.checkTopics()
 }

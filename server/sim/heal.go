@@ -40,7 +40,7 @@ func (w *world) damageAll() {
 			n.shutDown()
 		}
 	}
-	w.awaitRepairs(func() {
+	w.awaitRepairs(repairTimeout, func() {
 		for _, n := range sources {
 			if n.core != nil && n.core.Catalog().Watermarks().LastRaise == limits.LastRaise && n.core.Behind() {
 				w.violated("node %d has fallen behind: it has %+v, and the limits are %+v", n.id, n.core.Watermarks(), limits)
@@ -103,9 +103,11 @@ func (n *node) damageEntriesAfter(index uint64, damaged []storage.IndexRange) []
 // entryHeaderBytes is the size of an entry's header: see storage/FORMAT.md.
 const entryHeaderBytes = 64
 
+// repairTimeout is how long a cluster may take to repair the damage of all its nodes.
+const repairTimeout = 90 * time.Second
+
 // awaitRepairs scrubs all logs and calls check each second, until no node has damage and all agree.
-func (w *world) awaitRepairs(check func()) {
-	const timeout = 90 * time.Second
+func (w *world) awaitRepairs(timeout time.Duration, check func()) {
 	for deadline := w.now + timeout; !w.agreed(); w.runUntil(w.now + time.Second) {
 		check()
 		if w.now > deadline {
