@@ -158,7 +158,7 @@ func (m *member) beat() {
 		h.Topics, h.Pattern = []string{}, new(fixedTopic+"|topic-.*")
 	}
 	if planted.Bug("new leader rebalances") {
-		if m.full && m.stats.Reloads > 1 {
+		if m.full && m.group.stable {
 			h.Assignor = new("range")
 		}
 	}

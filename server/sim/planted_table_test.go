@@ -48,7 +48,7 @@ var plantedBugs = []plantedBug{
 
 	// Package statelog, with the offsets of classic groups.
 	{name: "read without barrier", profile: "frozen-leaders", violation: "the offset of group"},
-	{name: "read before commit", profile: "classic-failover", violation: "the offset of group"},
+	{name: "read before commit", profile: "classic-lost-changes", violation: "the offset of group"},
 	{name: "machine of an old term", profile: "classic-failover", violation: "the offset of group"},
 
 	// The consumer protocol.
@@ -77,7 +77,7 @@ var plantedBugs = []plantedBug{
 	{name: "redrive not saved", profile: "share-failover", violation: "without a new failure|is lost"},
 	{name: "buried offsets not saved", profile: "share-failover", violation: "dead letter after a dead letter"},
 	{name: "read without barrier", profile: "share-failover", violation: "was done before the request"},
-	{name: "read before commit", profile: "share-failover", violation: "is lost"},
+	{name: "read before commit", profile: "share-lost-changes", violation: "is lost"},
 	{name: "batches without their change", profile: "share-failover", violation: "without its (result|acknowledgement)"},
 
 	// The order of the coordinator's steps, and the gathering of entries.

@@ -62,6 +62,9 @@ var profiles = map[string]func(*plan){
 	"classic-failover":  func(p *plan) { p.focus(3, workloads{groups: classicGroups}, failovers) },
 	"consumer-failover": func(p *plan) { p.focus(3, workloads{groups: consumerGroups}, failovers) },
 	"share-failover":    func(p *plan) { p.focus(3, workloads{groups: shareGroups}, failovers) },
+	// The leader often changes while records wait for their entry, so requests see state that then gets lost.
+	"classic-lost-changes": func(p *plan) { p.loseChanges(classicGroups) },
+	"share-lost-changes":   func(p *plan) { p.loseChanges(shareGroups) },
 	// The next leader commits offsets before the former leader wakes up.
 	"frozen-leaders": func(p *plan) {
 		p.focus(3, workloads{groups: classicGroups}, faults{freezes: 4 * time.Second})
@@ -121,4 +124,10 @@ func (p *plan) focus(nodes int, w workloads, f faults) {
 	p.workloads, p.faults = w, f
 	p.slowness = slowness{}
 	p.bucket.mistakePlan = mistakePlan{}
+}
+
+// loseChanges lets records wait for their entry for longer than a read or a transfer of leadership takes.
+func (p *plan) loseChanges(kind groupKind) {
+	p.focus(3, workloads{groups: kind}, faults{transfers: 300 * time.Millisecond})
+	p.delay, p.writeTime, p.sharedEntries = 2*time.Millisecond, 2*time.Millisecond, true
 }

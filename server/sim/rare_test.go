@@ -1,9 +1,8 @@
 //go:build planted
 
-package sim_test
+package sim
 
 import (
-	"cmp"
 	"encoding/json"
 	"flag"
 	"fmt"
@@ -26,8 +25,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/zue-log/zue/replication/planted"
-	"github.com/zue-log/zue/server/groupsim"
-	"github.com/zue-log/zue/server/sim"
 )
 
 const (
@@ -58,9 +55,7 @@ func TestRareBranches(t *testing.T) {
 		return
 	}
 	marks := findMarks(t)
-	first, err := strconv.ParseUint(cmp.Or(os.Getenv("ZUE_FIRST_SEED"), "1"), 10, 60)
-	require.NoError(t, err, "ZUE_FIRST_SEED must be a decimal number below 2^60")
-	first += skippedSeeds
+	first := firstSeed(t) + skippedSeeds
 
 	seedsByMark := map[string]int{}
 	for _, outcome := range runInChildren(t, first, *rareSeeds) {
@@ -85,7 +80,7 @@ func TestRareBranches(t *testing.T) {
 // findMarks returns the file of each call of [planted.Rare] in the repository, by the name of the mark.
 func findMarks(t *testing.T) map[string]string {
 	call := regexp.MustCompile(`(?m)^\s*planted\.Rare\(("[^"]*")?`)
-	repository := os.DirFS("../..")
+	repository := os.DirFS(repositoryRoot)
 	marks := map[string]string{}
 	err := fs.WalkDir(repository, ".", func(path string, entry fs.DirEntry, err error) error {
 		if err != nil {
@@ -173,6 +168,6 @@ func runOrdinarySeed(seed uint64) (err error) {
 			err = fmt.Errorf("seed %d: panic: %v\n%s", seed, v, debug.Stack())
 		}
 	}()
-	_, err = sim.Run(sim.Options{Seed: seed, Duration: 30 * time.Second, NewGroups: groupsim.New})
+	_, err = Run(Options{Seed: seed, Duration: 30 * time.Second})
 	return err
 }

@@ -30,9 +30,6 @@ func (c *Coordinator) ConsumerHeartbeat(caller *broker.Caller, group string, r *
 		return a, err
 	}
 	r.Owner, r.User, r.TopicsVersion = caller.Meter.Owner(), caller.User().Name, c.node.Catalog().TopicsVersion()
-	if planted.Bug("new topics ignored") {
-		r.TopicsVersion = 1
-	}
 	r.CheckTopic = func(name string) error { return caller.CheckTopic(api.RightDescribe, name) }
 	leaves := r.Epoch < groups.JoinEpoch
 	// Each step asks this under the machine's lock, so no newer heartbeat can come between the check and the step.
@@ -131,6 +128,11 @@ func (c *Coordinator) assign(caller *broker.Caller, group string, r *groups.Cons
 		return nil
 	}
 	defer leave()
+	if planted.Bug("new topics ignored") {
+		if peek(c, func(m *txn.Machine, _ time.Time) bool { return m.Summary(group).State != groups.Assigning }) {
+			return nil
+		}
+	}
 	plan := peek(c, func(m *txn.Machine, now time.Time) *groups.Plan { return m.Plan(now, group, r) })
 	if plan == nil {
 		return nil

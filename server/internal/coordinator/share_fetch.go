@@ -204,15 +204,15 @@ func (f *shareFetch) step() (a share.Acquisition, err error) {
 		}
 		a = m.Shares.Acquire(now, f.Group, f.Holder, f.bounds, f.MaxRecords, &change)
 		c.options.Observer.Acquired(f.Holder, a.Deliveries)
+		if planted.Bug("response before commit") {
+			return change
+		}
 		if f.acks != nil || len(a.Deliveries) > 0 {
 			committed = make(chan error, 1)
 			change.Answers = append(change.Answers, func(err error) { committed <- err })
 		}
 		return change
 	})
-	if planted.Bug("response before commit") {
-		committed = nil
-	}
 	if committed != nil {
 		err = c.scheduler.Await(context.Background(), committed) // each append and barrier ends, at the latest with the node's timeout
 	}
