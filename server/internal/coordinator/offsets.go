@@ -201,6 +201,8 @@ func comparePartitions(a, b groups.Partition) int {
 	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Index, b.Index))
 }
 
+var errForbiddenOffsets = fault.New(fault.GroupForbidden, "the group has offsets in a topic that the user may not read")
+
 // Delete deletes an empty group with its offsets. It needs the right delete on the group. Unless an ACL allows that, it also needs
 // read on the offsets' topics, because grants on any topic count for groups that are not reserved.
 func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
@@ -224,16 +226,24 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 	if err != nil {
 		return err
 	}
-	forbidden := func(p groups.Partition) bool {
-		_, err := caller.Resolve(api.RightRead, new(broker.Numbered(p.Number)))
-		return err != nil && !errors.Is(err, fault.UnknownTopic)
+	byACL, allowed := caller.HasGroupACL(api.RightDelete, group), map[uint32]bool{}
+	forbidden := func(number uint32) bool {
+		if byACL || allowed[number] {
+			return false
+		}
+		_, err := caller.Resolve(api.RightRead, new(broker.Numbered(number)))
+		allowed[number] = err == nil || errors.Is(err, fault.UnknownTopic)
+		return !allowed[number]
 	}
-	if !caller.HasGroupACL(api.RightDelete, group) && slices.ContainsFunc(partitions, forbidden) {
-		return fault.New(fault.GroupForbidden, "the group has offsets in a topic that the user may not read")
+	if slices.ContainsFunc(partitions, func(p groups.Partition) bool { return forbidden(p.Number) }) {
+		return errForbiddenOffsets
 	}
 	for more := true; more; {
 		err := c.write(caller, api.RightDelete, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
 			if shares {
+				if slices.ContainsFunc(m.Shares.Partitions(group), forbidden) { // a worker has begun a queue since the check
+					return change, errForbiddenOffsets
+				}
 				change, more, err = m.Shares.Delete(group)
 				return change, err
 			}

@@ -67,7 +67,7 @@ type shareFetch struct {
 	coordinator *Coordinator
 	caller      *broker.Caller
 	acks        *share.AckRequest // nil without acknowledgements, and once they are committed
-	continues   bool              // the caller has set Existing
+	continues   bool              // the request must not begin the first queue of its topic
 
 	// The partitions without an error, and their bounds before the last step.
 	readable []*SharePartition
@@ -112,8 +112,9 @@ func (f *shareFetch) run() error {
 		}
 		f.Settings = a.Settings
 		f.Unfinished = a.Unfinished
-		// A request that waits must not create its group again, because it might then deliver all jobs a second time.
+		// A request that waits must not create its group or its position again, because it might then deliver all jobs a second time.
 		f.Existing = f.Holder.Receipts && a.Exists
+		f.continues = f.continues || f.Existing && len(a.Missing) < len(f.bounds)
 		delivered := f.deliver(&a)
 		for missing := range slices.Chunk(a.Missing, share.MaxQueues) { // a later request would skip the records that arrive until then
 			if err = f.startQueues(missing, &a.Settings); err != nil {
@@ -144,7 +145,7 @@ func (c *Coordinator) enterShare(caller *broker.Caller, group string) error {
 	return c.broker.Fault(c.runner.Load(c.limits.Stopping))
 }
 
-var errGroupDeleted = fault.New(fault.UnknownGroup, "the share group was deleted, or has never existed")
+var errGroupDeleted = fault.New(fault.UnknownGroup, "the share group was deleted, or has never existed, or has lost its position in the topic")
 
 var errManyAcks = fault.New(fault.InvalidRequest, "a request can acknowledge records of at most %d partitions", share.MaxQueues)
 

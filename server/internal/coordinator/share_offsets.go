@@ -173,7 +173,7 @@ func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics [
 	if err != nil {
 		return c.fault(err)
 	}
-	removed, count := map[uint32]bool{}, 0
+	count := 0
 	for i := range topics {
 		r := &topics[i]
 		t, err := caller.Topic(r.Name)
@@ -187,15 +187,13 @@ func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics [
 				count++
 			}
 		}
-		for _, number := range t.Partitions { // all of them, because a worker may begin another queue before the write
-			removed[number] = r.Err == nil
-		}
 	}
 	for more := true; more; {
 		err := c.write(caller, api.RightDelete, group, func(m *txn.Machine, _ time.Time) (change statelog.Change, err error) {
 			if d := m.Summary(group); d.Kind != groups.Share {
 				return change, d.NotFound(groups.Share)
 			}
+			removed := c.partitionsOf(topics)
 			change, more, err = m.Shares.Remove(group, func(number uint32) bool { return removed[number] })
 			return change, err
 		})
@@ -207,6 +205,22 @@ func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics [
 		c.broker.LogChange(caller.Origin(), nil, "offsets deleted", "group", group, "count", count)
 	}
 	return nil
+}
+
+// partitionsOf returns the present partitions of the topics without an error. Since the request has checked a topic, the topic may
+// have grown, and a worker may have begun further queues.
+func (c *Coordinator) partitionsOf(topics []RemovedTopic) map[uint32]bool {
+	partitions := map[uint32]bool{}
+	for _, r := range topics {
+		t, exists := c.node.Catalog().LookupID(r.ID)
+		if r.Err != nil || !exists || partitions[t.Partitions[0]] { // a request may repeat a topic
+			continue
+		}
+		for _, number := range t.Partitions {
+			partitions[number] = true
+		}
+	}
+	return partitions
 }
 
 // forgetQueues deletes the queues of a group in deleted partitions. After an error, the next call tries again.

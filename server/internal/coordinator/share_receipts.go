@@ -43,7 +43,7 @@ func (c *Coordinator) handleQueues() {
 type Receive struct {
 	Group, Topic string
 	MaxRecords   int
-	// Reset and Existing are as in [ShareFetch]. Existing also requires that the group has begun to read the topic.
+	// Reset and Existing are as in [ShareFetch].
 	Reset    *share.Reset
 	Existing bool
 	// Wait is how long the request waits for a record. A follower does not send it to the leader, but waits itself.

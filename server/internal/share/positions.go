@@ -56,11 +56,12 @@ func (m *Machine) place(now time.Time, name, owner string, positions []Position,
 		q := g.queues[p.Partition]
 		if q == nil {
 			q = g.addQueue(p.Partition)
+			q.width = p.Width // a move keeps it, so that a partition that has no queue yet still counts as added
 		} else if !move {
 			continue
 		}
 		q.clearFor(p.Offset)
-		q.next, q.width, q.unsaved = p.Offset, p.Width, true
+		q.next, q.unsaved = p.Offset, true
 		q.save(&c)
 	}
 	return c, nil
