@@ -233,7 +233,7 @@ func (in *instance) serve() {
 		o.test.tune(&parts)
 	}
 	in.broker = broker.New(parts)
-	in.groups = coordinator.New(in.broker, coordinator.Options{
+	in.groups = coordinator.New(in.broker, in.node, coordinator.Options{
 		OffsetsRetention: o.Server.OffsetsRetention, TransactionalIDRetention: o.Server.TransactionalIDRetention,
 		MaxTransactionTimeout: o.Server.MaxTransactionTimeout,
 	})

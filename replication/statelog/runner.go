@@ -24,7 +24,7 @@ const (
 	maxInFlight = 1 << 20
 )
 
-// Replica is a replication.Replica, which documents the methods, or a simulated node.
+// Replica is a replication.Node, which documents the methods, or a simulated node.
 type Replica interface {
 	Term() uint64
 	Refusal() error

@@ -111,7 +111,7 @@ func (c *client) commitOffsets(group int, member groups.Sender) {
 
 // fetchOffset checks that a group has no lower offset than was acknowledged or fetched before the request.
 func (c *client) fetchOffset() {
-	group := c.someGroup()
+	group := pick(c.rng, c.someGroup(), c.rng.IntN(classicGroupCount)) // a busy group, or one with old records
 	before := c.groupOffsets[group]
 	var offset uint64
 	c.askCoordinator(func(n *node, caller *broker.Caller) (err error) {

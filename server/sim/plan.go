@@ -20,20 +20,25 @@ type plan struct {
 	workloads
 	faults
 	slowness
+	recordPlan
 	bucket bucketPlan // used only with workloads.backup
 
 	delay         time.Duration // maximum delay of most messages
 	writeTime     time.Duration // maximum duration of most writes
-	large         int           // one in large records has up to 6,000 bytes
 	drift         int           // maximum deviation of the nodes' clocks, in per cent
 	sharedEntries bool          // nodes are so busy that many appends share an entry
-	codec         batch.Codec   // of the clients' records
 
 	away        int // core.Config.AwayTicks
 	recentBytes int // core.Config.RecentBytes
 	checkpoint  int // core.Config.CheckpointBytes
 	// bound is the default of segment.ms and max.compaction.lag.ms; 0: a day.
 	bound time.Duration
+}
+
+// recordPlan describes the records of the clients.
+type recordPlan struct {
+	large int         // one in large records has up to 6,000 bytes
+	codec batch.Codec // of half of the batches, and of single records
 }
 
 // workloads says what runs besides the ordinary clients, which append, read and change topics.
@@ -136,7 +141,7 @@ func (w *world) drawCluster() plan {
 		startWithin:   time.Duration(r.IntN(3000)) * time.Millisecond,
 		delay:         time.Duration(1+r.IntN(50)) * time.Millisecond,
 		writeTime:     time.Duration(1+r.IntN(40)) * time.Millisecond,
-		large:         pick(r, 2, 5, 20),
+		recordPlan:    recordPlan{large: pick(r, 2, 5, 20)},
 		drift:         r.IntN(20),
 		sharedEntries: r.IntN(3) == 0,
 		away:          pick(r, 30, 100, 1000),

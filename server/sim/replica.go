@@ -203,7 +203,8 @@ func plantLoss(r *batch.Record, writer *task) {
 		lost = bytes.HasPrefix(r.Key, []byte("g"))
 	}
 	if planted.Bug("partitions not loaded") {
-		if epochs := 9; bytes.HasPrefix(r.Key, []byte("gp")) && r.Value != nil {
+		const epochs = 9 // bytes
+		if bytes.HasPrefix(r.Key, []byte("gp")) && r.Value != nil {
 			r.Value = append(r.Value[:epochs:epochs], 0, 0)
 		}
 	}

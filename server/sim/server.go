@@ -57,7 +57,7 @@ func (n *node) startServer() {
 		Limits: limit.New(limit.Plan{Requests: plenty, Request: plenty, Appends: plenty, Members: plenty, Offsets: plenty, Transactions: plenty}),
 		Logger: slog.New(slog.DiscardHandler),
 	})
-	n.coordinator = coordinator.New(n.broker, coordinator.Options{
+	n.coordinator = coordinator.New(n.broker, brokerNode{n: n}, coordinator.Options{
 		OffsetsRetention: time.Hour, TransactionalIDRetention: time.Hour, MaxTransactionTimeout: time.Minute, Observer: observer{n},
 	})
 }

@@ -164,8 +164,11 @@ func (c *client) audit(g *shareGroup) {
 // auditQueues checks all records of a group, unless it has a backlog or a request fails.
 func (n *node) auditQueues(caller *broker.Caller, g *shareGroup) {
 	var queues []coordinator.Queue
+	ends := map[uint32]uint64{} // before the request
 	for _, p := range n.sources() {
 		queues = append(queues, coordinator.Queue{Partition: p})
+		view, _ := n.core.Catalog().View(p.Number()) // after an error, it is empty
+		ends[p.Number()] = view.Stable
 	}
 	name, redrives := shareGroupName(g.number), n.stats.Redrives
 	err := n.coordinator.Queues(caller, name, queues)
@@ -179,6 +182,9 @@ func (n *node) auditQueues(caller *broker.Caller, g *shareGroup) {
 	}
 	g.drained = true
 	for _, q := range queues {
+		if end := ends[q.Partition.Number()]; q.End < end {
+			n.violated("share group %d stops at offset %d of partition %d, which ends at %d", g.number, q.End, q.Partition.Number(), end)
+		}
 		var listed []api.JobRange
 		for _, p := range failed.Jobs.Partitions {
 			if p.Topic == q.Partition.Topic() && p.Partition == q.Partition.Index() {

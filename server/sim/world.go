@@ -41,12 +41,9 @@ type world struct {
 	opts    Options
 	streams map[string]*stream // by name
 	plan    plan
-	now     time.Duration
-	queue   []event // sorted by time
-	count   uint64  // number of events
-	trace   uint64
-	stats   Stats
-	tasks   taskList
+	timeline
+	trace uint64
+	stats Stats
 
 	nodes       []*node                 // by id, from 1
 	blocked     map[[2]core.NodeID]bool // from and to: messages between these nodes are lost
@@ -61,6 +58,14 @@ type world struct {
 
 	checker
 	queueHistory
+}
+
+// timeline has the simulated time, and the work that waits for it.
+type timeline struct {
+	now   time.Duration
+	queue []event // sorted by time
+	count uint64  // number of events
+	tasks taskList
 }
 
 func newWorld(o Options) *world {

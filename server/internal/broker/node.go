@@ -21,7 +21,6 @@ type Node interface {
 	AppendRecords(partition uint32, records []storage.Record, next gather.Next, done gather.Done)
 	AppendShared(a *core.Append, next gather.Next, done func(*core.Append))
 	ClaimBucket(ctx context.Context, acceptLoss bool) error
-	Clocks(ctx context.Context) (low, high int64)
 	Damage() int
 	Delay() replication.Delay
 	DiskTight() bool

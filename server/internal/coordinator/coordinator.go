@@ -1,11 +1,13 @@
 // Package coordinator runs the machine of consumer groups and transactions on the leader. Each of its requests takes a [broker.Caller], and
 // checks the caller's rights. Its errors are faults, or errors of the connection's writes.
 //
-// The simulator runs this package, so all time, goroutines and waits come from the scheduler: see docs/internals/simulated-server.md.
+// The simulator runs this package, so it uses a scheduler for time, goroutines and all waits but long polls:
+// see docs/internals/simulated-server.md.
 package coordinator
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"log/slog"
 	"sync"
@@ -42,10 +44,17 @@ type Options struct {
 	Observer Observer
 }
 
+// Node is a replication.Node, which documents the methods, or a simulated node.
+type Node interface {
+	statelog.Replica
+	RefusalOfRecords() error
+	Clocks(context.Context) (low, high int64)
+}
+
 // Coordinator coordinates all groups and transactions while its node leads. Its methods may be called concurrently.
 type Coordinator struct {
 	broker    *broker.Broker
-	node      broker.Node
+	node      Node
 	scheduler scheduler.Scheduler
 	limits    *limit.Limits
 	logger    *slog.Logger
@@ -65,12 +74,12 @@ type Coordinator struct {
 }
 
 // New starts a coordinator. The caller must call Wait.
-func New(b *broker.Broker, o Options) *Coordinator {
+func New(b *broker.Broker, node Node, o Options) *Coordinator {
 	if o.Observer == nil {
 		o.Observer = noObserver{}
 	}
-	c := &Coordinator{broker: b, node: b.Node, scheduler: b.Scheduler, limits: b.Limits, logger: b.Logger, options: o, drops: newDropReport()}
-	c.runner = statelog.StartRunner(b.Limits.Stopping, b.Node, b.Scheduler, wire.OffsetsTopic, c.newMachine, b.Logger)
+	c := &Coordinator{broker: b, node: node, scheduler: b.Scheduler, limits: b.Limits, logger: b.Logger, options: o, drops: newDropReport()}
+	c.runner = statelog.StartRunner(b.Limits.Stopping, node, b.Scheduler, wire.OffsetsTopic, c.newMachine, b.Logger)
 	c.handleOverview()
 	c.handleSettings()
 	c.handleQueues()
