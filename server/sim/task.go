@@ -114,7 +114,7 @@ func (t *task) schedulingDelay() time.Duration {
 // wakeAnswered continues the tasks whose results have arrived.
 func (w *world) wakeAnswered() {
 	for _, t := range w.tasks.all {
-		if t.awaited != nil && len(t.awaited) > 0 {
+		if len(t.awaited) > 0 {
 			t.awaited = nil
 			t.wakeAfter(t.schedulingDelay())
 		}

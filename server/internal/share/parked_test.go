@@ -42,7 +42,7 @@ func TestBackoffDoublesUpToItsMaximum(t *testing.T) {
 }
 
 func TestDelaysSurviveTheLeader(t *testing.T) {
-	for uncertainty, remaining := range map[time.Duration]time.Duration{0: 20 * time.Second, time.Second: 22 * time.Second, time.Hour: time.Minute} {
+	for uncertainty, remaining := range map[time.Duration]time.Duration{0: 35 * time.Second, time.Second: 37 * time.Second, time.Hour: time.Minute} {
 		s := newStory(t, 1)
 		s.uncertainty = uncertainty
 		s.take("a", 1)
@@ -56,6 +56,21 @@ func TestDelaysSurviveTheLeader(t *testing.T) {
 		s.wait(time.Millisecond)
 		require.Equal(t, "0-1#2", s.take("a", 1))
 	}
+}
+
+// A leader knows the other clocks from reports. If these were long on their way, even its upper bound lies in the past.
+func TestLateClockReportsShortenNoDelay(t *testing.T) {
+	s := newStory(t, 1)
+	s.uncertainty = -5 * time.Second
+	s.take("a", 1)
+	r := ackRequest("a", Ack{0, 1, Release})
+	r.Acks[0].Delay = new(time.Minute)
+	s.commit(s.Acknowledge(s.now, r))
+	s.wait(40 * time.Second)
+	s.uncertainty = 0
+	s.load(nil)
+	s.wait(20*time.Second - time.Millisecond)
+	require.Empty(t, s.take("a", 1))
 }
 
 func TestDelayedJobsHaveTheirOwnBound(t *testing.T) {

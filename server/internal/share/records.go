@@ -300,11 +300,16 @@ func (q *queue) resolveOverlaps() {
 	}
 }
 
+// maxClockLag is by how much the time in a record may be too early. A leader knows the other clocks from reports, and cannot tell
+// for how long a report has waited in the network, or while the leader's process was paused.
+const maxClockLag = 15 * time.Second
+
 // restoreSpans parks loaded spans, and returns them. It shortens their delays by the time that has surely passed since they were saved.
 func (q *queue) restoreSpans(saved savedSpans) []span {
 	m := q.group.machine
 	earliest, _ := m.config.Clocks(m.now)
-	passedMillis := min(max(earliest-saved.savedAt, 0), MaxDelay.Milliseconds())
+	passedMillis := max(earliest-saved.savedAt, 0)
+	passedMillis = min(max(passedMillis-maxClockLag.Milliseconds(), 0), MaxDelay.Milliseconds())
 	for i := range saved.spans {
 		s := &saved.spans[i]
 		s.due = max(s.due-time.Duration(passedMillis)*time.Millisecond, 0)
