@@ -61,6 +61,7 @@ func TestDelaysSurviveTheLeader(t *testing.T) {
 // A leader knows the other clocks from reports. If these were long on their way, even its upper bound lies in the past.
 func TestLateClockReportsShortenNoDelay(t *testing.T) {
 	s := newStory(t, 1)
+	s.wait(time.Minute) // the story begins in 1970
 	s.uncertainty = -5 * time.Second
 	s.take("a", 1)
 	r := ackRequest("a", Ack{0, 1, Release})
