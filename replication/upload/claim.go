@@ -216,7 +216,9 @@ func (u *Uploader) saveConflict(ctx context.Context, t tenure, l claimListing, f
 	s := u.bucketState()
 	saved := s.Conflict
 	s.Conflict = max(saved, found)
-	contesting := saved != catalog.NoConflict && slices.ContainsFunc(l.known, func(c repository.Claim) bool { return c.Serial > s.Current.Serial })
+	// If the conflict has got worse, the other history may know all our claims, because this disk was copied during claim-bucket.
+	unchanged := saved != catalog.NoConflict && saved == s.Conflict
+	contesting := unchanged && slices.ContainsFunc(l.known, func(c repository.Claim) bool { return c.Serial > s.Current.Serial })
 	var err error
 	switch {
 	case !l.empty() && !contesting:

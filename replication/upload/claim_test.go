@@ -234,6 +234,25 @@ func TestCloneWithMemory(t *testing.T) {
 	s.requireRefusal(errSuperseded)
 }
 
+// A disk that is copied during claim-bucket knows the claim that then becomes current. That claim tells the original nothing.
+func TestCloneDuringClaim(t *testing.T) {
+	original := startTiered(t)
+	require.NoError(t, repository.WriteClaim(t.Context(), original.bucket, original.cluster(), repository.Claim{Writer: 1, Serial: 1}))
+	original.requireRefusal(errContested)
+	var clone *server
+	original.bucket.before = func(request string) error {
+		if strings.HasPrefix(request, "put writer/") {
+			original.bucket.before = nil
+			clone = original.clone()
+		}
+		return nil
+	}
+	require.NoError(t, original.Claim(t.Context(), false))
+	original.tierRecord()
+	clone.requireRefusal(errSuperseded)
+	original.requireRefusal(errContested)
+}
+
 func TestFailingClaimDoesNotGrowTheLog(t *testing.T) {
 	s := startTiered(t)
 	s.restart()
