@@ -385,6 +385,9 @@ func (j *job) failover() {
 			check(c.ProduceSync(forever, &kgo.Record{Value: value, Partition: int32(p)}).FirstErr())
 		}
 	}
+	for _, step := range steps { // otherwise, on a slow machine, the kill could hit the first handshake, which the client does not retry
+		step()
+	}
 	ctx, cancel := context.WithCancel(forever)
 	go func() {
 		defer cancel()
