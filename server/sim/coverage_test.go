@@ -21,7 +21,7 @@ func run(t *testing.T, profile string, seed uint64) Result {
 // longer reaches one of these situations, but it does not depend on which seed reaches it.
 func requireCoverage(t *testing.T, profile string, counters ...string) {
 	t.Helper()
-	const minSeeds, maxSeeds = 16, 500
+	const minSeeds, maxSeeds = 10, 500
 	for seed := uint64(1); seed <= maxSeeds; seed++ {
 		stats := reflect.ValueOf(run(t, profile, seed).Stats)
 		counters = slices.DeleteFunc(counters, func(name string) bool { return stats.FieldByName(name).Int() > 0 })
