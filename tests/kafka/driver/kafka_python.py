@@ -14,6 +14,16 @@ import kafka.admin
 
 servers = sys.argv[2].split(',')
 
+if kafka.__version__ == '2.0.2':
+    # This version raises ValueError if a connection closes while a request waits to be sent, as when a test kills the broker.
+    register_send_sockets = kafka.KafkaClient._register_send_sockets
+
+    def register_open_sockets(client):
+        client._sending -= {conn for conn in list(client._sending) if conn._sock is None}
+        register_send_sockets(client)
+
+    kafka.KafkaClient._register_send_sockets = register_open_sockets
+
 
 def version():
     print(kafka.__version__)
