@@ -131,10 +131,7 @@ func (w *world) setRoom(room core.Room) {
 		w.bucket.expired = true
 	}
 	for _, n := range w.running() {
-		n.later(0, func() {
-			n.core.SetRoom(w.room)
-			n.handleReady()
-		})
+		n.inCore(func() { n.core.SetRoom(w.room) })
 	}
 }
 

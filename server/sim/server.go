@@ -62,7 +62,7 @@ func (n *node) startServer() {
 	})
 }
 
-// serve runs a request of an administrator as a new task. The purpose is that of the task.
+// serve runs a request of an administrator as a new task. See task.purpose for the first argument.
 func (n *node) serve(purpose any, handle func(*broker.Caller)) { n.serveAfter(0, purpose, handle) }
 
 func (n *node) serveAfter(delay time.Duration, purpose any, handle func(*broker.Caller)) {
@@ -232,7 +232,7 @@ func (n *node) addIntruder(partition uint32) {
 	a := core.NewAppend([]core.Batch{{Partition: partition, Checksum: batch.Checksum(body)}}, body)
 	a.Independent = true
 	if !gather.Shareable(&a) {
-		return
+		n.violated("the batch of the unknown producer cannot share an entry: %v", a.Check())
 	}
 	n.appends.Share(&a, gather.NextUnknown, func(a *core.Append) {
 		if a.Err == nil && a.Batches[0].Err == nil {

@@ -103,7 +103,7 @@ func (t *task) schedulingDelay() time.Duration {
 		return rng.between(0, 10*time.Millisecond)
 	}
 	d := rng.between(0, 4*time.Second)
-	// Another node leads for a part of the stall. Background work runs so often that the cluster would do nothing else.
+	// Another node leads for a part of the stall. Background work stalls so often that it must not cause such transfers.
 	if _, background := t.purpose.(backgroundWork); n.plan.transfers > 0 && !background {
 		n.after(0, func() { n.transferTo(0) })
 		n.after(d/2, func() { n.transferTo(n.id) })

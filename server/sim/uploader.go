@@ -77,28 +77,19 @@ func (n uploadNode) DiskTight() bool          { return n.room != core.RoomForAll
 func (n uploadNode) MayPruneBucket(context.Context) bool { return n.core.MayPruneBucket() }
 
 func (n uploadNode) Damaged(e *storage.CorruptionError) {
-	n.later(0, func() {
-		n.core.Damaged(e)
-		n.handleReady()
-	})
+	n.inCore(func() { n.core.Damaged(e) })
 }
 
 func (n uploadNode) Barrier(context.Context) (uint64, error) {
 	t := n.bucket.runningTask()
 	b := &core.Barrier{Tag: func(*core.Barrier) { t.wakeAfter(0) }}
-	n.later(0, func() {
-		n.core.Barrier(b)
-		n.handleReady()
-	})
+	n.inCore(func() { n.core.Barrier(b) })
 	t.suspend()
 	return b.End, b.Err
 }
 
 func (n uploadNode) SawClaim(_ context.Context, serial uint64) {
-	n.later(0, func() {
-		n.core.SawClaim(serial)
-		n.handleReady()
-	})
+	n.inCore(func() { n.core.SawClaim(serial) })
 }
 
 func (n uploadNode) MajoritySawClaim(_ context.Context, serial uint64) bool {
