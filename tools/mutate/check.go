@@ -1,0 +1,119 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"strconv"
+	"syscall"
+	"time"
+)
+
+// memoryLimitKiB stops a mutant that allocates in an endless loop before it exhausts the machine.
+const memoryLimitKiB = 6 << 20
+
+var (
+	errFailed   = errors.New("fails")
+	errTimedOut = errors.New("times out")
+)
+
+// check is one test function or one seed of the simulator.
+type check struct {
+	name      string
+	dir       string
+	command   []string
+	simulated bool
+
+	// The run without a mutant sets these fields.
+	duration time.Duration
+	reaches  map[string]bool // the IDs of the mutants that can change the check's outcome
+}
+
+// calibrate runs the check without a mutant. It must pass, or else it would seem to kill each mutant.
+func (c *check) calibrate(ctx context.Context, scratch string) error {
+	dir, err := os.MkdirTemp(scratch, "")
+	if err != nil {
+		return err
+	}
+	began := time.Now()
+	if err := c.run(ctx, scratch, "ZUE_MUTANTS_REACHED="+dir, 10*time.Minute); err != nil {
+		return fmt.Errorf("without a mutant: %w", err)
+	}
+	c.duration = time.Since(began)
+	files, err := os.ReadDir(dir)
+	if err != nil {
+		return err
+	}
+	c.reaches = map[string]bool{}
+	for _, file := range files {
+		c.reaches[file.Name()] = true
+	}
+	return nil
+}
+
+// run runs the check with one more environment variable. If the check does not pass, the error is errFailed or errTimedOut.
+func (c *check) run(ctx context.Context, scratch, variable string, timeout time.Duration) error {
+	temp, err := os.MkdirTemp(scratch, "") // a test that crashes does not remove its files
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(temp)
+	limited, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	shell := []string{"-c", `ulimit -d "$0"; exec "$@"`, strconv.Itoa(memoryLimitKiB)}
+	cmd := exec.CommandContext(limited, "sh", append(shell, c.command...)...)
+	cmd.Dir = c.dir
+	cmd.Env = append(cmd.Environ(), variable, "TMPDIR="+temp)
+	if c.simulated {
+		cmd.Env = append(cmd.Env, "GOGC=800") // as in the simulator's own workers
+	}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	err = cmd.Run()
+	switch {
+	case err == nil || ctx.Err() != nil:
+		return ctx.Err()
+	case limited.Err() != nil:
+		return fmt.Errorf("%s %w", c.name, errTimedOut)
+	case cmd.ProcessState != nil:
+		return fmt.Errorf("%s %w", c.name, errFailed)
+	}
+	return fmt.Errorf("start %s: %w", c.name, err)
+}
+
+// outcome is what became of a mutant.
+type outcome string
+
+const (
+	killedByTest outcome = "killed by a test"
+	killedBySeed outcome = "killed by the simulator"
+	survived     outcome = "survived"
+	notReached   outcome = "not reached"
+)
+
+// try runs the checks that reach a mutant, in their order, until one of them does not pass. detail names that check.
+func try(ctx context.Context, scratch, id string, checks []*check) (result outcome, detail string, err error) {
+	passed := 0
+	for _, c := range checks {
+		if !c.reaches[id] {
+			continue
+		}
+		err := c.run(ctx, scratch, "ZUE_MUTANT="+id, 15*time.Second+5*c.duration)
+		switch {
+		case err == nil:
+			passed++
+		case !errors.Is(err, errFailed) && !errors.Is(err, errTimedOut):
+			return "", "", err
+		case c.simulated:
+			return killedBySeed, err.Error(), nil
+		default:
+			return killedByTest, err.Error(), nil
+		}
+	}
+	if passed == 0 {
+		return notReached, "", nil
+	}
+	return survived, fmt.Sprintf("checks that reach it: %d", passed), nil
+}

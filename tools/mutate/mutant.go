@@ -1,0 +1,261 @@
+package main
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"fmt"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"go/types"
+	"maps"
+	"slices"
+	"strings"
+)
+
+// mutant is one small change of the code that a test should notice.
+type mutant struct {
+	// id is a hash of the file's name, the function and the change. It does not depend on the line, so that a sample stays nearly
+	// the same while the code around it changes.
+	id     string
+	file   string
+	line   int
+	change string // for example "negate: n > 0"
+	edits  []edit // put the change into the file, behind a switch
+}
+
+// edit replaces the bytes of a file from start to end with text.
+type edit struct {
+	start, end int
+	text       string
+	order      int // sorts the edits that have the same start, so that their brackets nest
+}
+
+// offByOne maps each comparison to the one that differs from it only if both sides are equal.
+var offByOne = map[token.Token]token.Token{token.LSS: token.LEQ, token.LEQ: token.LSS, token.GTR: token.GEQ, token.GEQ: token.GTR}
+
+// finder collects the mutants of one file.
+type finder struct {
+	file     *token.File
+	source   []byte
+	function string
+	repeats  map[string]int // how often each change has occurred in each function
+	mutants  []mutant
+}
+
+// findMutants returns all mutants of the functions in a Go file.
+func findMutants(name string, source []byte) ([]mutant, error) {
+	files := token.NewFileSet()
+	tree, err := parser.ParseFile(files, name, source, parser.SkipObjectResolution)
+	if err != nil {
+		return nil, err
+	}
+	f := finder{file: files.File(tree.Pos()), source: source, repeats: map[string]int{}}
+	for _, declaration := range tree.Decls {
+		if function, ok := declaration.(*ast.FuncDecl); ok {
+			f.function = function.Name.Name
+			ast.Inspect(function, f.visit)
+		}
+	}
+	return f.mutants, nil
+}
+
+func (f *finder) visit(node ast.Node) bool {
+	switch n := node.(type) {
+	case *ast.GenDecl:
+		return n.Tok != token.CONST // a constant cannot depend on a switch
+	case *ast.ExprStmt:
+		return !isIgnored(n)
+	case *ast.IfStmt:
+		return f.visitIf(n)
+	case *ast.ForStmt:
+		if n.Cond != nil {
+			f.negate(n.Cond)
+		}
+	case *ast.SwitchStmt:
+		if n.Tag != nil {
+			break // the cases are values, not conditions
+		}
+		for _, clause := range n.Body.List {
+			for _, condition := range clause.(*ast.CaseClause).List {
+				f.negate(condition)
+			}
+		}
+	case *ast.BinaryExpr:
+		f.moveBound(n)
+	case *ast.BlockStmt:
+		f.dropEach(n.List)
+	case *ast.CommClause:
+		f.dropEach(n.Body)
+	case *ast.CaseClause:
+		if slices.ContainsFunc(n.List, needsPlantedBug) {
+			return false
+		}
+		f.dropEach(n.Body)
+	}
+	return true
+}
+
+func (f *finder) visitIf(n *ast.IfStmt) bool {
+	body := n.Body.List
+	if needsPlantedBug(n.Cond) || len(body) == 0 || len(body) == 1 && isIgnored(body[0]) {
+		if n.Else != nil {
+			ast.Inspect(n.Else, f.visit)
+		}
+		return false
+	}
+	f.negate(n.Cond)
+	// Only an early return can be dropped, because a function does not compile without its last one.
+	if last, ok := body[len(body)-1].(*ast.ReturnStmt); ok && n.Else == nil {
+		f.drop(last)
+	}
+	return true
+}
+
+func (f *finder) negate(condition ast.Expr) {
+	f.add("negate", condition, "mutantActive(%q) != (", ")")
+}
+
+func (f *finder) moveBound(n *ast.BinaryExpr) {
+	moved, ok := offByOne[n.Op]
+	if !ok {
+		return
+	}
+	m := f.add("use "+moved.String(), n, "mutantCompare(%q, ", ")")
+	at := f.file.Offset(n.OpPos)
+	m.edits = append(m.edits, edit{start: at, end: at + len(n.Op.String()), text: fmt.Sprintf(", %q,", n.Op)})
+}
+
+func (f *finder) drop(statement ast.Stmt) {
+	f.add("drop", statement, "if !mutantActive(%q) { ", " }")
+}
+
+// dropEach adds a mutant for each simple statement without which the function still compiles.
+func (f *finder) dropEach(statements []ast.Stmt) {
+	for _, statement := range statements {
+		optional := false
+		switch s := statement.(type) {
+		case *ast.IncDecStmt, *ast.SendStmt, *ast.DeferStmt, *ast.GoStmt:
+			optional = true
+		case *ast.AssignStmt:
+			optional = s.Tok != token.DEFINE
+		case *ast.BranchStmt:
+			optional = s.Tok == token.BREAK || s.Tok == token.CONTINUE
+		case *ast.ExprStmt:
+			optional = callee(s.X) != "panic" && !isIgnored(s)
+		}
+		if optional {
+			f.drop(statement)
+		}
+	}
+}
+
+// add adds a mutant that puts text before and after a node. before is a format, whose argument is the mutant's ID.
+func (f *finder) add(kind string, n ast.Node, before, after string) *mutant {
+	start, end := f.file.Offset(n.Pos()), f.file.Offset(n.End())
+	firstLine, _, _ := strings.Cut(string(f.source[start:end]), "\n")
+	change := kind + ": " + firstLine
+	f.repeats[f.function+change]++
+	id := hash(f.file.Name(), f.function, change, f.repeats[f.function+change])
+	// An outer node is added before the nodes in it, so its bracket opens first and closes last.
+	order := len(f.mutants) + 1
+	edits := []edit{{start, start, fmt.Sprintf(before, id), order}, {end, end, after, -order}}
+	f.mutants = append(f.mutants, mutant{id: id, file: f.file.Name(), line: f.file.Line(n.Pos()), change: change, edits: edits})
+	return &f.mutants[len(f.mutants)-1]
+}
+
+// isIgnored reports whether a statement only marks a branch for the simulator, or logs something less important than a warning.
+func isIgnored(statement ast.Stmt) bool {
+	s, ok := statement.(*ast.ExprStmt)
+	if !ok {
+		return false
+	}
+	name := callee(s.X)
+	return name == "planted.Rare" || strings.HasSuffix(name, ".Debug") || strings.HasSuffix(name, ".Info")
+}
+
+// needsPlantedBug reports whether a condition can be true only while a planted bug is switched on.
+func needsPlantedBug(condition ast.Expr) bool {
+	if and, ok := condition.(*ast.BinaryExpr); ok && and.Op == token.LAND {
+		return needsPlantedBug(and.X) || needsPlantedBug(and.Y)
+	}
+	return callee(condition) == "planted.Bug"
+}
+
+// callee returns the function that an expression calls, as it is written, or "" if the expression is not a call.
+func callee(e ast.Expr) string {
+	if call, ok := e.(*ast.CallExpr); ok {
+		return types.ExprString(call.Fun)
+	}
+	return ""
+}
+
+func hash(values ...any) string {
+	return fmt.Sprintf("%.5x", sha256.Sum256(fmt.Appendln(nil, values...)))
+}
+
+// sample returns up to n mutants at random, in their original order. Each mutant draws its own lot, so that adding or removing one
+// mutant changes at most one member of the sample.
+func sample(mutants []mutant, n int, seed uint64) []mutant {
+	if n >= len(mutants) {
+		return mutants
+	}
+	lots := map[string]string{}
+	for _, m := range mutants {
+		lots[m.id] = hash(seed, m.id)
+	}
+	firstLoser := slices.Sorted(maps.Values(lots))[n]
+	return slices.DeleteFunc(slices.Clone(mutants), func(m mutant) bool { return lots[m.id] >= firstLoser })
+}
+
+// applyEdits returns the source with the edits. No edit adds a line, so stack traces keep their line numbers.
+func applyEdits(source []byte, edits []edit) []byte {
+	slices.SortFunc(edits, func(a, b edit) int { return cmp.Or(a.start-b.start, a.order-b.order) })
+	var result []byte
+	copied := 0
+	for _, e := range edits {
+		result = append(result, source[copied:e.start]...)
+		result = append(result, e.text...)
+		copied = e.end
+	}
+	return append(result, source[copied:]...)
+}
+
+// switchSource is a file, without its package clause, that is added to each mutated package. ZUE_MUTANT selects the active mutant. If
+// ZUE_MUTANTS_REACHED names a directory, each mutant that would have changed the run creates a file there.
+const switchSource = `
+import (
+	"cmp"
+	"os"
+	"sync"
+)
+
+var (
+	mutantID       = os.Getenv("ZUE_MUTANT")
+	mutantDir      = os.Getenv("ZUE_MUTANTS_REACHED")
+	mutantsReached sync.Map
+)
+
+func mutantActive(id string) bool {
+	if mutantDir == "" {
+		return id == mutantID
+	}
+	if _, known := mutantsReached.Load(id); !known {
+		mutantsReached.Store(id, true)
+		if err := os.WriteFile(mutantDir+"/"+id, nil, 0o600); err != nil {
+			panic(err)
+		}
+	}
+	return false
+}
+
+func mutantCompare[T cmp.Ordered](id string, a T, operator string, b T) bool {
+	switch {
+	case a == b:
+		return mutantActive(id) != (operator == "<=" || operator == ">=")
+	case operator[0] == '<':
+		return a < b
+	}
+	return a > b
+}
+`
