@@ -244,7 +244,8 @@ func (info *settingInfo) parseList(value string) (normal string, ok bool) {
 	for element := range strings.SplitSeq(value, ",") {
 		element = trim(element)
 		switch {
-		case len(list) > MaxValue: // the result is too long anyway
+		case len(list) > MaxValue:
+			return value, true // its commas alone are too long, which the caller reports
 		case info.words == nil:
 			list = append(list, element)
 		case value != "" && !slices.Contains(info.words, element):

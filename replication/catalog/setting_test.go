@@ -150,3 +150,33 @@ func TestLogAppendTime(t *testing.T) {
 	want.LogAppendTime = true
 	require.Equal(t, want, settingsOf(set(TimestampType, "LogAppendTime")).policy(DefaultPolicy))
 }
+
+// A list of empty elements has the most elements for its length. It must be refused, and not cut off, when it is too long.
+func TestLongestList(t *testing.T) {
+	replicas, err := FindSetting("leader.replication.throttled.replicas")
+	require.NoError(t, err)
+	longest := set(replicas, strings.Repeat(",", MaxValue))
+	normal, err := set(replicas, strings.Repeat(" ,", MaxValue)).Normalize()
+	require.NoError(t, err)
+	require.Equal(t, longest, normal)
+	_, err = set(replicas, longest.Value+",0:1").Normalize()
+	require.ErrorIs(t, err, ErrSetting)
+}
+
+func TestInvalidRatio(t *testing.T) {
+	ratio, err := FindSetting("min.cleanable.dirty.ratio")
+	require.NoError(t, err)
+	for _, value := range []string{"half", "NaN", "-0.1", "1.1"} {
+		_, err := set(ratio, value).Normalize()
+		require.ErrorIs(t, err, ErrSetting, value)
+	}
+}
+
+func TestRetentionOfZeroBytes(t *testing.T) {
+	c := New(20, DefaultPolicy)
+	change(t, c, changeOf(Create, "a", 2, []SettingValue{set(RetentionBytes, "0")}))
+	c.Commit(appendTo(t, c, 0, 2).Index)
+	require.Equal(t, []uint32{2}, c.Reader().Oversized(retentionBytes))
+	require.True(t, c.Reader().HasSetting(2, RetentionBytes))
+	require.False(t, c.Reader().HasSetting(2, RetentionMillis))
+}
