@@ -43,6 +43,8 @@ func TestBucketState(t *testing.T) {
 	}
 	c.Refound(0, FirstLevel)
 	require.Zero(t, c.Reader().BucketState())
+	fromCheckpoint.Reset(storage.Place{})
+	require.Zero(t, fromCheckpoint.Reader().BucketState(), "an emptied log has no claim")
 }
 
 func FuzzBucketState(f *testing.F) {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -55,7 +56,7 @@ func TestChange(t *testing.T) {
 		text   string
 	}{
 		{changeOf(Create, long, 1, nil), nil, ""},
-		{changeOf(Create, "a-Z_0.9", 1, nil), nil, ""},
+		{changeOf(Create, "az-AZ_0.9", 1, nil), nil, ""},
 		{changeOf(Grow, "a", 5, nil), nil, ""},
 		{changeOf(Grow, "b", 2, nil), nil, ""},
 		{changeOf(Delete, "a", 0, nil), nil, ""},
@@ -155,6 +156,11 @@ func TestMalformed(t *testing.T) {
 		{storage.KindControl, appendChange(changes(3, Delete, "a", 0), Delete, "b", 0, settings{}), `operation 2 of topic "b"`},
 		{storage.KindControl, appendChange(changes(3, Grow, "a", 3), Grow, "b", 1, settings{}), `operation 3 of topic "b"`},
 		{storage.KindControl, changes(3, Alter, "a", 0), "changes of topics"},
+		{storage.KindControl, changes(3, Create, "b", 0), "changes of topics"},
+		{storage.KindControl, changes(3, Grow, "a", 0), "changes of topics"},
+		{storage.KindControl, appendObject([]byte{controlObjects}, &Object{}), "objects"},
+		{storage.KindControl, part(3, partTopic{name: "a"}), "part of a checkpoint"},
+		{storage.KindControl, part(3, partTopic{"a", settings{}, []uint32{1}, []Usage{{Start: 1}}}), "part of a checkpoint"},
 		{storage.KindControl, appendChange(changes(3, Delete, "a", 0), Alter, "b", 0, altered), `operation 4 of topic "b"`},
 		{storage.KindControl, ClockEntry{}.Encode()[:10], "clock entry"},
 		{storage.KindControl, nil, "without a type"},
@@ -284,4 +290,67 @@ func TestReaders(t *testing.T) {
 	}
 	cancel()
 	readers.Wait()
+}
+
+func TestLevelEntry(t *testing.T) {
+	c := New(20, DefaultPolicy)
+	c.Reset(storage.Place{Index: 9, Offset: 1})
+	require.Zero(t, c.Reader().Level())
+	applyControl(t, c, EncodeLevel(FirstLevel))
+	require.Equal(t, FirstLevel, c.Reader().Level())
+	for _, body := range [][]byte{EncodeLevel(MaxLevel + 1), {0xff}} {
+		e := storage.NewEntry(c.Next(), 1, storage.KindControl, body)
+		require.ErrorIs(t, c.Add(&e, 1), ErrNewerFormat)
+	}
+}
+
+// A trim fails if a partition is gone. Retention covers many topics in one entry, so one deleted topic must not stop it.
+func TestMoveStarts(t *testing.T) {
+	c := New(20, DefaultPolicy)
+	change(t, c, changeOf(Create, "a", 1, nil), changeOf(Create, "b", 1, nil))
+	c.Commit(appendTo(t, c, 1, 2).Index)
+	starts := []Start{{1, 1}, {2, 1}}
+	expired := MoveStarts(c.Reader().AppliedSettings()+1, starts...)
+	change(t, c, changeOf(Delete, "a", 0, nil))
+
+	_, err := c.Encode(MoveStarts(0, starts...), Leader{})
+	require.ErrorIs(t, err, ErrUnknown)
+	_, err = c.Encode(MoveStarts(0, Start{2, 2}), Leader{})
+	require.ErrorAs(t, err, new(*storage.OffsetError))
+	body, err := c.Encode(expired, Leader{})
+	require.NoError(t, err)
+	applyControl(t, c, body)
+	_, start, _ := c.Reader().Policy(2)
+	require.EqualValues(t, 1, start)
+
+	change(t, c, changeOf(Alter, "b", 0, []SettingValue{set(RetentionMillis, "5")}))
+	_, err = c.Encode(expired, Leader{})
+	require.ErrorIs(t, err, ErrSettingsChanged)
+}
+
+// The log of a new cluster cannot be mixed with those of the former members, so their progress must not let tombstones go.
+func TestRefoundForgetsCompaction(t *testing.T) {
+	c := New(20, DefaultPolicy)
+	change(t, c, changeOf(Create, "a", 1, []SettingValue{set(CleanupPolicy, "compact")}))
+	applyControl(t, c, ClockEntry{Grant: watermark.Grant{Clean: 1, Tombstones: watermark.NewPerTopic(1)}}.Encode())
+	change(t, c, changeOf(Alter, "a", 0, []SettingValue{set(CleanupPolicy, "delete")}))
+	topics, err := c.Reader().Compaction().Topics()
+	require.NoError(t, err)
+	require.Equal(t, []watermark.Topic{{ID: 1, History: watermark.History{Frozen: 1}}}, topics)
+
+	c.Refound(0, FirstLevel)
+	topics, err = c.Reader().Compaction().Topics()
+	require.NoError(t, err)
+	require.Empty(t, topics)
+	require.Equal(t, watermark.Limits{Clean: 3, LastRaise: 4}, c.Reader().Watermarks().Limits)
+	require.Zero(t, c.Reader().Clock().AgedTombstones(1, 0))
+}
+
+func TestDeletedTopicsFreeTheirMemory(t *testing.T) {
+	c := New(2*blockPartitions, DefaultPolicy)
+	change(t, c, changeOf(Create, "a", blockPartitions, []SettingValue{set(RetentionMillis, "5")}))
+	change(t, c, changeOf(Delete, "a", 0, nil))
+	require.Nil(t, c.topics.partitions[1])
+	require.Empty(t, c.topics.grown)
+	require.Equal(t, newPolicies(DefaultPolicy), c.topics.policies)
 }

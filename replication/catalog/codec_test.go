@@ -50,12 +50,12 @@ func (p *part) encode() []byte {
 	return body
 }
 
-// TestGolden pins the bytes that FORMAT.md describes, and checks that incomplete entries are rejected.
 func goldenTransactions() *transactionState {
 	open := &openTransaction{producer: 3, epoch: 1, offset: 1300, ranges: []*openRange{{batchRange: batchRange{pair{3, 7}, 0, 100, 200, 201}}}}
 	return &transactionState{[]*openTransaction{open}, []batchRange{{pair{4, 9}, 0, 0, 120, 120}}}
 }
 
+// TestGolden pins the bytes that FORMAT.md describes.
 func TestGolden(t *testing.T) {
 	changes := reencode(7, goldenChanges)
 	first := part{level: 1, nextPartition: 12, ids: idSpace{3, 1 << 42}, clock: goldenClock,
@@ -213,4 +213,21 @@ func FuzzAdd(f *testing.F) {
 			c.Part(true, 10)
 		}
 	})
+}
+
+func TestFirstPartitionIn(t *testing.T) {
+	c := New(20, DefaultPolicy)
+	created, _ := c.Change([]Change{changeOf(Create, "a", 2, nil), changeOf(Create, "b", 2, nil)})
+	applyControl(t, c, created)
+	checkpoint, _ := c.Part(true, 1000)
+	for _, body := range [][]byte{created, checkpoint} {
+		partition, found := FirstPartitionIn(body, "b")
+		require.True(t, found)
+		require.EqualValues(t, 3, partition)
+	}
+	grown, _ := c.Change([]Change{changeOf(Grow, "b", 3, nil)})
+	for _, body := range [][]byte{nil, grown, created[:7], checkpoint[:7], encodeSweep(0)} {
+		_, found := FirstPartitionIn(body, "b")
+		require.False(t, found, body)
+	}
 }

@@ -155,3 +155,17 @@ func FuzzAddObjects(f *testing.F) {
 		}
 	})
 }
+
+// If the sweep took effect, this node would forget an object that the other nodes and their backups still know.
+func TestTruncatedSweepHasNoEffect(t *testing.T) {
+	c := tieredCatalog(t)
+	proposeObject(t, c, 1, 0, 1)
+	applyControl(t, c, EncodeStarts([]Start{{1, 1}}))
+	applyControl(t, c, encodeSweep(0))
+	forgets := encodeSweep(c.Reader().Applied())
+	c.Truncate(propose(t, c, forgets).Index)
+	applyControl(t, c, ClockEntry{}.Encode())
+	require.Equal(t, 1, c.Reader().Objects().Count())
+	applyControl(t, c, forgets)
+	require.Zero(t, c.Reader().Objects().Count())
+}

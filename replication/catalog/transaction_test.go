@@ -190,3 +190,44 @@ func TestEndedRangesAreBounded(t *testing.T) {
 	}
 	require.EqualValues(t, 5, s.firstOpen(0).first)
 }
+
+// Readers of the whole log must stop at the transaction's first batch, whichever partitions it writes to later.
+func TestLogViewStopsAtOpenTransaction(t *testing.T) {
+	c := newProducerLog(t).Catalog
+	begin := c.Next()
+	for i, b := range []placed{{0, markerBatch(Marker{Begin, 7, 0})}, {inA, transactionalBatch(7)}, {inB, transactionalBatch(7)}} {
+		e := storage.NewEntry(c.Next(), 1, storage.KindBatches, tableOf(c, b))
+		require.NoError(t, c.Add(&e, 100+uint64(i)))
+	}
+	deposed := storage.NewEntry(c.Next(), 1, storage.KindBatches, tableOf(c, placed{0, markerBatch(Marker{Commit, 7, 0})}))
+	require.NoError(t, c.Add(&deposed, 103))
+	c.Truncate(deposed.Index)
+	applyControl(t, c, ClockEntry{}.Encode())
+	view := c.Reader().LogView()
+	require.Equal(t, begin, view.Decided)
+	require.EqualValues(t, 101, view.FirstOpen)
+
+	commitBatches(t, c, placed{0, markerBatch(Marker{Abort, 7, 0})})
+	view = c.Reader().LogView()
+	require.Equal(t, c.Reader().Applied(), view.Decided)
+	require.Equal(t, []uint64{begin + 1, begin + 2, 0}, []uint64{view.AbortedAfter(0), view.AbortedAfter(begin + 1), view.AbortedAfter(begin + 2)})
+	require.Zero(t, c.transactions.open.ranges)
+
+	require.Nil(t, c.EncodeForget(begin), "no range ends there")
+	c.KeepForgotten()
+	applyControl(t, c, c.EncodeForget(begin+1))
+	require.Equal(t, begin+2, c.Reader().LogView().AbortedAfter(0))
+	require.Equal(t, begin+1, c.ForgottenOutcomes().AbortedAfter(0))
+}
+
+// The leader gathers markers and batches into one entry, so a batch must be judged by the markers before it.
+func TestCheckTransactionAfterMarkers(t *testing.T) {
+	c := newProducerLog(t).Catalog
+	commitBatches(t, c, placed{0, markerBatch(Marker{Begin, 7, 0})})
+	h, err := batch.ParseHeader(transactionalBatch(7))
+	require.NoError(t, err)
+	require.NoError(t, c.CheckTransaction(&h, []Marker{{Abort, 8, 0}}))
+	require.ErrorIs(t, c.CheckTransaction(&h, []Marker{{Abort, 7, 0}}), ErrNoTransaction)
+	require.ErrorIs(t, c.CheckTransaction(&h, []Marker{{Abort, 7, 0}, {Begin, 7, 1}}), ErrNoTransaction)
+	require.ErrorIs(t, c.CheckTransaction(header(7, 0, 0, 1), nil), ErrInTransaction)
+}

@@ -142,3 +142,16 @@ func BenchmarkWait(b *testing.B) {
 		_ = c.Reader().Wait(ctx, positions...)
 	}
 }
+
+func TestWaitForAnyEntry(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, done := New(20, DefaultPolicy), make(chan error, 1)
+		go func() { done <- c.Reader().Wait(t.Context(), at(AnyEntry, 1)) }()
+		for range 2 {
+			synctest.Wait()
+			require.Empty(t, done)
+			applyControl(t, c, ClockEntry{}.Encode())
+		}
+		require.NoError(t, <-done)
+	})
+}

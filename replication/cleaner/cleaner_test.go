@@ -1,7 +1,10 @@
 package cleaner
 
 import (
+	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"syscall"
 	"testing"
 	"time"
@@ -10,6 +13,7 @@ import (
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/executor"
 	"github.com/zue-log/zue/storage/vfs"
 )
@@ -222,4 +226,90 @@ func TestUnreadableSegment(t *testing.T) {
 	require.ErrorIs(t, c.Run(), storage.ErrCorrupt)
 	require.Equal(t, s.Before.Index, c.Progress().Compacted.Of(1))
 	require.NoError(t, log.Close())
+}
+
+// A node that is below the cluster's limit for tombstones repeats a failed compaction, but not in each run.
+func TestFailedCompactionIsRepeated(t *testing.T) {
+	d := newTimed(t)
+	p := d.change(catalog.Create, "t", 1, compact)[0]
+	d.node.put(p, "k", []byte("INTACT"))
+	d.allow(d.node.put(p, "k", nil))
+	d.overwrite("INTACT", "BROKEN")
+	var attempts []int
+	for run := range 2*retryRuns + 1 {
+		if d.c.Run() != nil {
+			attempts = append(attempts, run)
+		}
+	}
+	require.Equal(t, []int{0, retryRuns, 2 * retryRuns}, attempts)
+}
+
+// A server stops its cleaner with an error of Pace. Wherever that happens, Run must return it at once, and lose no record.
+func TestStopAtEachStep(t *testing.T) {
+	errStop := errors.New("stop")
+	for stopAt, finished := 1, false; !finished; stopAt++ {
+		d := newTimed(t)
+		p, trimmed := d.change(catalog.Create, "t", 1, compact)[0], d.change(catalog.Create, "trimmed", 1)[0]
+		for i := range 3 {
+			d.append(storage.KindBatches, d.body(numbered(p, "%d", i, i+2), numbered(trimmed, "%d", 0, 2)))
+			d.put(0, "k", string(make([]byte, storage.MinSegmentBytes)))
+		}
+		d.begin(0, "k", secret)
+		d.appendEncoded(0, marker(catalog.Abort))
+		d.put(0, "k", string(make([]byte, storage.MinSegmentBytes)))
+		d.trim(trimmed, 3)
+		d.allow(0)
+		calls := 0
+		d.c.unpaced = 1 << 20
+		d.c.o.Pace = func(int) error {
+			d.c.unpaced = 1 << 20 // so that each step calls Pace
+			calls++
+			if calls == stopAt {
+				return errStop
+			}
+			return nil
+		}
+		err := d.c.Run()
+		finished = calls < stopAt
+		if !finished {
+			require.ErrorIs(t, err, errStop, stopAt)
+			require.LessOrEqual(t, calls, stopAt+1, "only the batch at hand may be finished")
+		}
+		live, dead := d.c.Usage()
+		require.GreaterOrEqual(t, live+dead, d.sealedBytes(), "segments that were just rewritten count, too")
+
+		d.c.o.Pace = nil
+		require.NoError(t, d.c.Run())
+		require.Equal(t, map[string]int{"0": 1, "1": 1, "2": 1, "3": 1}, d.keys(p))
+		require.False(t, d.has(secret))
+	}
+}
+
+// A compaction needs memory only for the compacted topics, although the segments also have batches of others.
+func TestCompactionIgnoresOtherTopics(t *testing.T) {
+	n, partition, _, _ := deletedKey(t)
+	n.allow(0)
+	c := n.smallCleaner(nil)
+	require.NoError(t, c.Run())
+	segments, err := c.inventory.segments(c.limit())
+	require.NoError(t, err)
+	work := c.compactor.newCompaction(c.limit(), allClasses)
+	require.NoError(t, work.run(segments, nil))
+	require.Equal(t, []uint32{partition}, slices.Collect(maps.Keys(work.topics)))
+}
+
+func TestCompactedBatchStaysCompressed(t *testing.T) {
+	n, partition, _, _ := deletedKey(t)
+	compressed := numbered(partition, "%0100d", 0, 50)
+	compressed.codec = batch.CodecGzip
+	n.append(storage.KindBatches, n.body(compressed))
+	replaced := string(compressed.records[0].Key)
+	n.put(partition, replaced, []byte("new"))
+	n.allow(0)
+	require.NoError(t, n.smallCleaner(nil).Run())
+	require.Equal(t, 1, n.keys(partition)[replaced])
+	found, lease, err := n.log.ReadPartition(nil, partition, 3, 4, storage.Limit{})
+	require.NoError(t, err)
+	defer lease.Release()
+	require.True(t, isCompressed(found[0].Body))
 }

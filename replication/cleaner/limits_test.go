@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -259,4 +260,33 @@ func TestManyRetentions(t *testing.T) {
 	require.NoError(t, err)
 	require.Zero(t, len(c.expired.old)+len(c.expired.sizes)+len(c.expired.starts), "state of deleted topics")
 	require.NoError(t, n.log.Close())
+}
+
+// A round that adds the keys of a finished entry again may never get beyond it, and one that skips keys leaves old records.
+func TestNextRoundAddsOnlyMissingKeys(t *testing.T) {
+	a := added{low: 10, middle: 12, high: 15, partly: map[uint32]uint64{1: 7}}
+	for index, want := range map[uint64]uint64{10: 0, 11: none, 12: none, 13: 7, 14: 0, 15: 0, 16: none} {
+		require.Equal(t, want, a.missing(index, 1), index)
+	}
+}
+
+// Without their first records, the batches would not fit into their entry. The cleaner keeps them whole, and tells the operator.
+func TestTrimmedBatchCannotGrow(t *testing.T) {
+	d := newTimed(t)
+	partitions := d.change(catalog.Create, "t", 2)
+	a := shuffled(partitions[0], "a")
+	b := a
+	b.partition = partitions[1]
+	d.append(storage.KindBatches, d.body(a, b))
+	for _, p := range partitions {
+		d.trim(p, 1)
+	}
+	require.NoError(t, d.pass(day+time.Hour))
+	require.ErrorIs(t, d.c.Delay().Err, errStuck)
+	require.Len(t, d.keys(a.partition), 7)
+	for _, p := range partitions {
+		d.trim(p, 7)
+	}
+	require.NoError(t, d.pass(day))
+	require.Zero(t, d.c.Delay())
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -160,4 +161,23 @@ func TestExceptionOfUnknownTopic(t *testing.T) {
 	d.restart()
 	require.NoError(t, d.c.Run())
 	require.Less(t, d.c.Progress().Compacted.Of(p), tombstone)
+}
+
+// While compactions fail, held topics wait for the timer of the next attempt. A repair has removed the reason for that.
+func TestRepairEndsWaitAfterFailure(t *testing.T) {
+	d := newTimed(t)
+	p := d.change(catalog.Create, "t", 1, compact)[0]
+	old := d.node.put(p, "k", []byte(secret))
+	d.node.put(p, "k", nil)
+	d.node.put(p, "other", []byte("INTACT"))
+	d.allow(0)
+	d.overwrite("INTACT", "BROKEN")
+	require.ErrorIs(t, d.c.Run(), storage.ErrCorrupt)
+
+	d.overwrite("BROKEN", "INTACT")
+	d.c.Replaced(watermark.NewCeiling(watermark.NewPerTopic(math.MaxUint64, watermark.Exception{Topic: p, Index: old})))
+	require.NoError(t, d.c.compactor.updateLedger())
+	ready, err := d.c.compactor.readyHolds()
+	require.NoError(t, err)
+	require.Equal(t, []uint32{p}, ready.topics)
 }

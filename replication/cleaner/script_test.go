@@ -38,6 +38,9 @@ func (d *timed) commands() script.Commands {
 		"put":       silent(func(a args) { d.put(d.partitionOf(a), a.Word(1), a.Word(2)) }),
 		"tombstone": silent(func(a args) { d.put(d.partitionOf(a), a.Word(1), "") }),
 		"trim":      silent(func(a args) { d.trim(d.partitionOf(a), a.Number(1)) }),
+		"begin":     silent(func(a args) { d.begin(d.partitionOf(a), a.Word(1), a.Word(2)) }), // a transaction with one record
+		"commit":    silent(func(args) { d.appendEncoded(0, marker(catalog.Commit)) }),
+		"abort":     silent(func(args) { d.appendEncoded(0, marker(catalog.Abort)) }),
 
 		// What the leader does. The argument is the limit for tombstones.
 		"allow":  silent(func(a args) { d.allow(a.Number(0)) }), // a checkpoint, and a clock entry that permits cleaning up to it
@@ -56,13 +59,14 @@ func (d *timed) commands() script.Commands {
 		"overwrite": silent(func(a args) { d.overwrite(a.Word(0), a.Word(1)) }),
 
 		// Checks and questions.
-		"erases":     silent(func(a args) { d.erases(a.Duration(0)) }),
-		"rests":      silent(func(args) { d.rests() }),
-		"on-time":    silent(func(args) { require.Zero(d.t, d.c.Delay()) }),
-		"has":        func(a args) any { return d.has(a.Word(0)) },
-		"records":    func(a args) any { return d.keys(d.partitionOf(a)) },
-		"last-index": func(args) any { return d.log.LastPlace().Index },
-		"compacted":  func(args) any { return d.c.Progress().Compacted },
+		"erases":      silent(func(a args) { d.erases(a.Duration(0)) }),
+		"rests":       silent(func(args) { d.rests() }),
+		"on-time":     silent(func(args) { require.Zero(d.t, d.c.Delay()) }),
+		"has":         func(a args) any { return d.has(a.Word(0)) },
+		"records":     func(a args) any { return d.keys(d.partitionOf(a)) },
+		"last-index":  func(args) any { return d.log.LastPlace().Index },
+		"compacted":   func(args) any { return d.c.Progress().Compacted },
+		"forgettable": func(args) any { return d.catalog.EncodeForget(d.c.Progress().Purged) != nil }, // an aborted range
 		"delay": func(args) any {
 			delay := d.c.Delay()
 			delay.Err = cause(delay.Err)

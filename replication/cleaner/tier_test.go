@@ -137,3 +137,14 @@ func TestGapAtLocalStart(t *testing.T) {
 	n.change(catalog.Alter, "a", 0, valueOf(catalog.RetentionBytes, 40*batchBytes))
 	require.EqualValues(t, 400, n.startOf(c.Expired(n.now)), "the log has only 39 batches after the objects")
 }
+
+// After a restart, the log may be missing batches whose objects the catalog does not know yet. Sizes would then be wrong.
+func TestRetentionWaitsForObjects(t *testing.T) {
+	n, c, batchBytes := tieredNode(t)
+	n.change(catalog.Alter, "a", 0, valueOf(catalog.LocalRetentionBytes, batchBytes))
+	n.catalog.SetDurable(watermark.State{Tiered: n.catalog.Next()})
+	_, err := c.Leaving(n.now)
+	require.ErrorIs(t, err, catalog.ErrIncomplete)
+	_, err = c.Expired(n.now)
+	require.ErrorIs(t, err, catalog.ErrIncomplete)
+}

@@ -2,6 +2,7 @@ package cleaner
 
 import (
 	"errors"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -42,15 +43,20 @@ func marker(kind catalog.MarkerKind) []byte {
 	return body
 }
 
+// begin begins a transaction with one record.
+func (d *timed) begin(partition uint32, key, value string) {
+	body := batch.Append(nil, []batch.Record{{Key: []byte(key), Value: []byte(value)}}, 1)
+	require.NoError(d.t, batch.SetProducer(body, 1, 0, 0))
+	batch.MarkTransactional(body)
+	d.appendEncoded(0, marker(catalog.Begin))
+	d.appendEncoded(partition, body)
+}
+
 func TestCommitIsDurableBeforeOldValueGoes(t *testing.T) {
 	d := newUnsynced(t)
 	p := d.change(catalog.Create, "t", 1, compact)[0]
 	d.put(p, "k", secret)
-	body := batch.Append(nil, []batch.Record{{Key: []byte("k"), Value: []byte("new")}}, 1)
-	require.NoError(t, batch.SetProducer(body, 1, 0, 0))
-	batch.MarkTransactional(body)
-	d.appendEncoded(0, marker(catalog.Begin))
-	d.appendEncoded(p, body)
+	d.begin(p, "k", "new")
 	d.fill(0, 100, 1)
 	d.allow(0)
 	require.NoError(t, errors.Join(d.c.Run(), d.log.Sync()))
@@ -81,4 +87,22 @@ func TestDeletionIsDurableBeforeProgressPassesIt(t *testing.T) {
 	d.cutPower()
 	d.rests()
 	require.False(t, d.has(secret))
+}
+
+func TestProgressWaitsForFailedSync(t *testing.T) {
+	n, disk := testNode(t)
+	require.NoError(t, n.log.Close())
+	n.o.Sync = storage.SyncNever()
+	n.open()
+	n.fill(0, 100, 1)
+	n.allow(0)
+	disk.Inject(func(op vfs.Op, _ string) error {
+		if op == vfs.OpSync {
+			return syscall.EIO
+		}
+		return nil
+	})
+	c := n.smallCleaner(nil)
+	require.ErrorIs(t, c.Run(), syscall.EIO)
+	require.Zero(t, c.Progress())
 }

@@ -62,13 +62,19 @@ func (b *memBucket) begin(request string) error {
 }
 
 // fail makes the requests with a prefix fail, such as "delete tier/".
-func (b *memBucket) fail(prefix string) {
+func (b *memBucket) fail(prefix string) { b.watch(prefix, errDown) }
+
+// watch records the times of the requests with a prefix, from now on, and makes them fail with err.
+func (b *memBucket) watch(prefix string, err error) (times *[]time.Duration) {
+	times, began := new([]time.Duration), b.clock.elapsed
 	b.before = func(request string) error {
-		if strings.HasPrefix(request, prefix) {
-			return errDown
+		if !strings.HasPrefix(request, prefix) {
+			return nil
 		}
-		return nil
+		*times = append(*times, b.clock.elapsed-began)
+		return err
 	}
+	return times
 }
 
 func (b *memBucket) Put(_ context.Context, key string, _ int64, write func(io.Writer) error) error {
@@ -148,21 +154,40 @@ type server struct {
 	outvoted       bool
 	othersKeepMore bool // its followers have a longer Config.Keep
 	clockError     time.Duration
+	knowsNoTime    bool
+	follows        bool         // it behaves like a follower that has the same log
+	sawClaim       uint64       // its last report as a follower
+	barrier        func() error // if set, it is called when the server catches up with the leader
 }
 
-func (s *server) Term() uint64             { return s.core.BasicStatus().Term }
 func (s *server) Catalog() *catalog.Reader { return s.core.Catalog() }
 func (s *server) Partitions() partition.Reader {
 	return partition.Reader{Log: s.log, Catalog: s.Catalog()}
 }
 func (s *server) MajoritySawClaim(context.Context, uint64) bool { return !s.outvoted }
 func (s *server) MayPruneBucket(context.Context) bool           { return !s.othersKeepMore }
-func (*server) Barrier(context.Context) (uint64, error)         { return 0, nil }
-func (*server) SawClaim(context.Context, uint64)                {}
+func (s *server) SawClaim(_ context.Context, serial uint64)     { s.sawClaim = serial }
 func (*server) DiskTight() bool                                 { return false }
 func (*server) Damaged(*storage.CorruptionError)                {}
 
+func (s *server) Term() uint64 {
+	if s.follows {
+		return 0
+	}
+	return s.core.BasicStatus().Term
+}
+
+func (s *server) Barrier(context.Context) (uint64, error) {
+	if s.barrier == nil {
+		return 0, nil
+	}
+	return 0, s.barrier()
+}
+
 func (s *server) Clocks(context.Context) (low, high int64) {
+	if s.knowsNoTime {
+		return 0, 0
+	}
 	now := s.clock.now().Add(s.clockError).UnixMilli()
 	return now, now
 }
@@ -237,9 +262,11 @@ func (s *server) moveToNewPrefix() {
 }
 
 // run lets the uploader work for a time, in 20 steps, or in steps of an hour.
-func (s *server) run(d time.Duration) {
+func (s *server) run(d time.Duration) { s.runInSteps(d, min(d/20, time.Hour)) }
+
+func (s *server) runInSteps(d, step time.Duration) {
 	for end := s.clock.elapsed + d; s.clock.elapsed < end; {
-		s.clock.elapsed += min(d/20, time.Hour)
+		s.clock.elapsed += step
 		s.Ship(s.t.Context(), false)
 		s.Maintain(s.t.Context())
 		s.Tier(s.t.Context())

@@ -132,7 +132,6 @@ func ReadPerTopic(d *field.Reader) PerTopic {
 		list[i] = Exception{Topic: uint32(d.UvarintUpTo(math.MaxUint32)), Index: shared - d.UvarintUpTo(shared)}
 		if list[i].Index == shared || i > 0 && list[i].Topic <= list[i-1].Topic {
 			d.Fail("invalid exception of a watermark")
-			return PerTopic{}
 		}
 	}
 	return NewPerTopic(shared, list...)

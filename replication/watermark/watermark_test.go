@@ -145,6 +145,7 @@ func TestRepairOvertakesCleaner(t *testing.T) {
 
 	require.True(t, tracker.BeginCompaction())
 	tracker.FinishCompaction(at(40))
+	tracker.Replaced(Ceiling{}) // nothing was replaced
 	require.EqualValues(t, 40, tracker.Progress().Compacted.Highest())
 	tracker.Replaced(NewCeiling(at(0)))
 	require.Zero(t, tracker.Progress())
@@ -221,6 +222,9 @@ func TestResumeAlone(t *testing.T) {
 	require.Equal(t, State{Progress: Progress{Purged: 40}, Tiered: 40}, durable.ForBackup())
 	require.Equal(t, State{Progress: Progress{at(40), 40}, UsedRaise: 40, MetRaise: 40, Tiered: 40, setbacks: 1}, n.Current())
 	require.Equal(t, NewCeiling(at(40)), n.TakeReplaced())
+
+	n.ResumeAlone(View{}, 40)
+	require.Zero(t, n.TakeReplaced(), "a log that is compacted exactly to its end has lost nothing")
 }
 
 // A state transfer empties the catalog, whose view then looks like that of a cluster without raises.
@@ -246,4 +250,10 @@ func TestOutdatedNodeOffersNothing(t *testing.T) {
 	require.True(t, ok)
 	_, ok = n.Offer(View{Complete: true, Forgotten: 21})
 	require.False(t, ok)
+}
+
+// The raise arrives after the cleaner has finished. The node must still save that it has met it, because its snapshots pass that on.
+func TestSaveRecordsMetRaise(t *testing.T) {
+	require.Equal(t, raised.LastRaise, savedNode(compactedTo(20)).Durable().MetRaise)
+	require.Zero(t, savedNode(compactedTo(19)).Durable().MetRaise)
 }
