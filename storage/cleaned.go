@@ -249,7 +249,7 @@ func (l *Log) swap(old []*segment, s *segment, adds bool, resume func()) (files 
 	if err != nil {
 		return nil, errors.Join(err, l.discard(s))
 	}
-	if err := l.nameCleaned(s); err != nil {
+	if err := l.nameCleaned(old, s); err != nil {
 		return nil, err
 	}
 	segments := *l.segments.Load()
@@ -276,19 +276,30 @@ func (l *Log) warnLeft(err error) {
 	l.opts.Logger.Warn("could not remove segments after cleaning; the next start removes them", "dir", l.dir, "err", err)
 }
 
-// nameCleaned gives s its final name, durably. If the disk is full, the log is unchanged; after other errors, it has
-// failed. Then s is gone. l.mu is held, and released during system calls. l.syncing is set.
-func (l *Log) nameCleaned(s *segment) error {
+// nameCleaned gives s, which replaces the old segments, its final name, durably. If the disk has no space for the name, the log is unchanged;
+// after other errors, it has failed. Then s is gone. l.mu is held, and released during system calls. l.syncing is set.
+func (l *Log) nameCleaned(old []*segment, s *segment) error {
 	l.mu.Unlock()
+	fingerprints, err := l.announceFingerprint(old, s)
+	if err != nil {
+		l.mu.Lock()
+		return errors.Join(l.fail(fmt.Errorf("announce a cleaned segment: %w", err)), l.discard(s))
+	}
 	named, err := l.name(s)
+	unchanged := !named && IsFull(err)
+	if err == nil {
+		l.state.settleFingerprint(fingerprints.Next)
+	} else if unchanged {
+		l.state.settleFingerprint(fingerprints.Present)
+	}
 	l.mu.Lock()
 	switch {
 	case err == nil:
 		return nil
-	case named || !IsFull(err):
-		return errors.Join(l.fail(fmt.Errorf("rename %s: %w", s.path, err)), s.release())
+	case unchanged:
+		return errors.Join(err, l.discard(s))
 	}
-	return errors.Join(err, l.discard(s))
+	return errors.Join(l.fail(fmt.Errorf("rename %s: %w", s.path, err)), s.release())
 }
 
 // saveCleanedPartitions saves the partition index of s, which is on the heap, in a file.

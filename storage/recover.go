@@ -57,6 +57,9 @@ func (l *Log) recover() (err error) {
 		err = r.openAll()
 	}
 	if err == nil {
+		err = r.checkFingerprint()
+	}
+	if err == nil {
 		err = r.mendSealed()
 	}
 	if err == nil {
@@ -158,6 +161,9 @@ func (r *recovering) begin() error {
 			if err := s.release(); err != nil {
 				return err
 			}
+		}
+		if len(r.starts) == 0 {
+			now.Fingerprints = layout.OnlyFingerprint(layout.EmptyFingerprint)
 		}
 		if !r.opts.ReadOnly {
 			if err := r.state.save(now); err != nil {

@@ -346,7 +346,7 @@ func (l *Log) extend(s *segment) error {
 		l.syncing = false
 		l.changed.Broadcast()
 	}()
-	if err := l.nameCleaned(s); err != nil {
+	if err := l.nameCleaned(nil, s); err != nil {
 		return err
 	}
 	l.raiseBase(new(Place(s.last)))

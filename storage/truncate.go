@@ -312,7 +312,10 @@ func (l *Log) Reset(p Place, state State) error {
 	if err := l.forgetSummaries(span{0, math.MaxUint64}, addsBatches); err != nil {
 		return l.fail(fmt.Errorf("reset to entry %d: %w", p.Index, err))
 	}
-	reset := func(s *layout.State) { s.Origin, s.Reset, s.User = p, true, state.clone() }
+	reset := func(s *layout.State) {
+		s.Origin, s.Reset, s.User = p, true, state.clone()
+		s.Fingerprints = layout.OnlyFingerprint(layout.EmptyFingerprint)
+	}
 	if err := l.saveState(reset); err != nil {
 		return l.fail(fmt.Errorf("reset to entry %d: %w", p.Index, err))
 	}
@@ -460,7 +463,10 @@ func (l *Log) dropFirst(k int) error {
 	gone, origin := segments[:k], segments[k].before
 	l.syncing = true
 	l.mu.Unlock()
-	err := l.saveState(func(s *layout.State) { s.Origin = origin })
+	err := l.saveState(func(s *layout.State) {
+		s.Origin = origin
+		s.Fingerprints = layout.OnlyFingerprint(s.Fingerprints.Present - fingerprintOf(gone...))
+	})
 	l.mu.Lock()
 	var files []string
 	if err == nil {

@@ -28,6 +28,8 @@ type Losses struct {
 	UnknownChanges bool
 	// UnknownObjects says that lost entries may have recorded objects, and no checkpoint repeats them. Holes may then be incomplete.
 	UnknownObjects bool
+	// Mixed says that the files were copied at different moments, so that records may be missing, and removed ones may be back.
+	Mixed bool
 }
 
 // Range is a range of offsets. End comes after the last one.

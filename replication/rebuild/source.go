@@ -256,7 +256,10 @@ func (s *Source) visit(item inspect.Item) (err error) {
 			s.segments[now].last, s.End = item.Next, item.Next
 		}
 	case *inspect.DamageItem:
-		if !strings.HasSuffix(item.Path, ".index") { // it will be built again
+		if errors.Is(item.Err, inspect.ErrMixed) { // all entries are intact
+			s.Mixed = true
+			s.Damage = append(s.Damage, item.Corruption())
+		} else if !strings.HasSuffix(item.Path, ".index") { // it will be built again
 			bytes := item.To - item.From
 			if item.Index == 0 && !s.salvage.pending {
 				bytes = 0 // a footer
@@ -370,7 +373,7 @@ func (s *Source) check() error {
 		return fmt.Errorf("%s: %w: no server has used it", s.dir, ErrIncomplete)
 	case s.Incomplete:
 		return fmt.Errorf("%s: %w: its node was still copying it from another node", s.dir, ErrIncomplete)
-	case s.outdated():
+	case s.outdated() && !s.Mixed: // the state of a mixed log says nothing about its segments
 		return fmt.Errorf("%s: %w: its node has missed the removal of aborted transactions; use another node's log", s.dir, ErrIncomplete)
 	case s.End.Index < s.Tiered && !salvaged:
 		return fmt.Errorf("%s: %w: records that it had at this point have moved to the bucket since; use an older backup, or another node's log", s.dir, ErrIncomplete)

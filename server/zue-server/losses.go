@@ -15,19 +15,20 @@ import (
 
 // The values of --accept-loss. --yes does not cover these losses, because they go beyond the damaged records.
 const (
-	lossOfTiered = "tiered"
-	lossOfUsers  = "users"
+	lossOfTiered      = "tiered"
+	lossOfUsers       = "users"
+	lossOfConsistency = "consistency"
 )
 
 // addConsentFlags adds the flags of the commands that replace a log.
 func (r *rebuilder) addConsentFlags(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&r.yes, "yes", false, "do not ask for confirmation")
 	cmd.Flags().StringSliceVar(&r.acceptLoss, "accept-loss", nil,
-		"continue despite these `losses`: tiered (the list of tiered objects), users (the last changes of users)")
+		"continue despite these `losses`: tiered (the list of tiered objects), users (the last changes of users), consistency (the files were copied from a running server)")
 	cmd.PreRunE = func(*cobra.Command, []string) error {
 		for _, loss := range r.acceptLoss {
-			if loss != lossOfTiered && loss != lossOfUsers {
-				return program.Usagef("--accept-loss %q: must be %s or %s", loss, lossOfTiered, lossOfUsers)
+			if loss != lossOfTiered && loss != lossOfUsers && loss != lossOfConsistency {
+				return program.Usagef("--accept-loss %q: must be %s, %s or %s", loss, lossOfTiered, lossOfUsers, lossOfConsistency)
 			}
 		}
 		return nil
@@ -56,6 +57,10 @@ It changes neither the bucket nor this log. If it ends at a lower global offset 
 		losses = append(losses, lossOfUsers)
 		effects = append(effects, "undo changes of users")
 	}
+	if src.Mixed {
+		losses = append(losses, lossOfConsistency)
+		effects = append(effects, "bring back deleted keys, deleted users and aborted records")
+	}
 	if slices.ContainsFunc(losses, func(loss string) bool { return !slices.Contains(r.acceptLoss, loss) }) {
 		return fmt.Errorf("nothing was changed, because the new log may %s: restore a backup instead, or add --accept-loss %s",
 			strings.Join(effects, " and "), strings.Join(losses, ","))
@@ -80,6 +85,8 @@ func (r *rebuilder) describe(src *rebuild.Source) {
 	switch {
 	case src.UnknownObjects:
 		fmt.Fprintln(r.out, "- all tiered records whose objects were listed only in the damaged entries, although the bucket still has these objects")
+	case src.Mixed:
+		fmt.Fprintln(r.out, "- any that were overwritten, tiered or removed while the files were being copied")
 	case len(src.Lost) > 0 || src.LostEnd != nil || len(src.Holes) > 0:
 	case src.UnknownChanges:
 		fmt.Fprintln(r.out, "- the damaged entries had no records themselves, but they may have decided which records are kept")

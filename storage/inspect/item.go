@@ -35,6 +35,8 @@ type StateItem struct {
 	storage.State               // what the log's user stores: Data and Shared
 	Mark          uint64        // all entries up to this index were durable; 0: unknown
 	MarkErr       error         // why Mark cannot be read; Mark is then 0
+
+	fingerprints layout.Fingerprints
 }
 
 // SegmentItem is a segment. The items after it, up to the next SegmentItem, belong to it.

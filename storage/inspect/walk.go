@@ -65,7 +65,10 @@ func Walk(fsys vfs.FS, dir string, o Options, visit func(Item) error) error {
 			return err
 		}
 	}
-	return d.end()
+	if err := d.end(); err != nil {
+		return err
+	}
+	return d.checkFingerprint()
 }
 
 // ReadState returns the first item of a [Walk], without opening the segments. An error means that the state file could not be read.
@@ -102,9 +105,10 @@ type dirWalk struct {
 	visitor func(Item) error
 	alone   bool // walks a single file
 
-	state    StateItem
-	segments []walkedSegment
-	now      int // position in segments of the current segment
+	state       StateItem
+	fingerprint fingerprint
+	segments    []walkedSegment
+	now         int // position in segments of the current segment
 
 	// at is the place that the walk has reached. If known is false, the next entry comes there or later.
 	at    storage.Place
@@ -173,7 +177,7 @@ func (d *dirWalk) readState() error {
 func readState(fsys vfs.FS, path string) (StateItem, error) {
 	s, err := layout.ReadState(fsys, path)
 	return StateItem{Path: path, Missing: s.Sequence == 0 && s.Copies == [2]error{}, Copies: s.Copies, Sequence: s.Sequence,
-		Origin: s.Origin, Reset: s.Reset, State: s.User, Mark: s.Mark, MarkErr: s.MarkErr}, err
+		Origin: s.Origin, Reset: s.Reset, State: s.User, Mark: s.Mark, MarkErr: s.MarkErr, fingerprints: s.Fingerprints}, err
 }
 
 // list finds the segments and reads their headers and footers.
@@ -301,6 +305,7 @@ func (d *dirWalk) segment() error {
 	if err := d.visitor(&item); err != nil || item.Void || item.Beyond {
 		return err
 	}
+	d.fingerprint.add(s)
 	return d.walkEntries(s, f)
 }
 

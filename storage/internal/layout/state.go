@@ -23,7 +23,7 @@ const (
 	HintWords       = 5
 	hintSize        = 8 + 8*HintWords
 	StateFileSize   = MarkAt + 512
-	MaxStateBytes   = StateSlot - stateHeaderSize
+	MaxStateBytes   = StateSlot - stateHeaderSize - fingerprintsSize
 )
 
 var stateMagic, markMagic = magic("ZUESTAT\n"), magic("ZUEMARK\n")
@@ -42,6 +42,8 @@ type State struct {
 	Origin   Place  // the place before the first entry of the log
 	Reset    bool   // all segments are void
 	User     User   // what the log's user stores
+
+	Fingerprints Fingerprints
 }
 
 type stateHeader struct {
@@ -49,19 +51,20 @@ type stateHeader struct {
 	Sequence uint64
 	Origin   Place
 	Flags    uint32
-	Length   uint32 // of the user's data, which follows the header
+	Length   uint32 // of the fingerprints and the user's data, which follow the header
 	Keep     uint64
 }
 
 const (
-	flagReset  = 1
-	flagShared = 2
-	flagTopics = 4
+	flagReset        = 1
+	flagShared       = 2
+	flagTopics       = 4
+	flagFingerprints = 8
 )
 
 // Encode returns a copy of the state as it is stored in the file.
 func (s *State) Encode() []byte {
-	h := stateHeader{Sequence: s.Sequence, Origin: s.Origin, Length: uint32(len(s.User.Data)), Keep: s.User.Keep}
+	h := stateHeader{Sequence: s.Sequence, Origin: s.Origin, Keep: s.User.Keep}
 	if s.Reset {
 		h.Flags |= flagReset
 	}
@@ -71,8 +74,14 @@ func (s *State) Encode() []byte {
 	if s.User.Topics {
 		h.Flags |= flagTopics
 	}
-	b := make([]byte, stateHeaderSize+len(s.User.Data))
-	copy(b[stateHeaderSize:], s.User.Data)
+	b := make([]byte, stateHeaderSize, stateHeaderSize+fingerprintsSize+len(s.User.Data))
+	if s.Fingerprints != (Fingerprints{}) {
+		h.Flags |= flagFingerprints
+		b = le.AppendUint64(b, s.Fingerprints.Present)
+		b = le.AppendUint64(b, s.Fingerprints.Next)
+	}
+	b = append(b, s.User.Data...)
+	h.Length = uint32(len(b) - stateHeaderSize)
 	encode(b, &h, &h.Preamble, stateMagic)
 	return b
 }
@@ -105,11 +114,23 @@ func parseState(b []byte) (State, error) {
 	if err := h.check(b, stateMagic, "state", errStateSlot); err != nil {
 		return State{}, err
 	}
-	if h.Flags&^(flagReset|flagShared|flagTopics) != 0 {
+	if h.Flags&^(flagReset|flagShared|flagTopics|flagFingerprints) != 0 {
 		return State{}, fmt.Errorf("%w: state flags %#x", ErrVersion, h.Flags)
 	}
-	return State{Sequence: h.Sequence, Origin: h.Origin, Reset: h.Flags&flagReset != 0,
-		User: User{Data: append([]byte(nil), b[stateHeaderSize:]...), Shared: h.Flags&flagShared != 0, Topics: h.Flags&flagTopics != 0, Keep: h.Keep}}, nil
+	s := State{Sequence: h.Sequence, Origin: h.Origin, Reset: h.Flags&flagReset != 0}
+	data := b[stateHeaderSize:]
+	if h.Flags&flagFingerprints != 0 {
+		if len(data) < fingerprintsSize || IsZero(data[:fingerprintsSize]) {
+			return State{}, errStateSlot
+		}
+		s.Fingerprints = Fingerprints{Present: le.Uint64(data), Next: le.Uint64(data[8:])}
+		data = data[fingerprintsSize:]
+	}
+	if len(data) > MaxStateBytes {
+		return State{}, errStateSlot
+	}
+	s.User = User{Data: append([]byte(nil), data...), Shared: h.Flags&flagShared != 0, Topics: h.Flags&flagTopics != 0, Keep: h.Keep}
+	return s, nil
 }
 
 type markRecord struct {
