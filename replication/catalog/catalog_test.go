@@ -199,7 +199,7 @@ func TestConvertedLog(t *testing.T) {
 	u, err := c.Reader().Usage(0)
 	require.NoError(t, err)
 	require.Equal(t, Usage{40, 108, 5000}, u)
-	require.ErrorIs(t, c.Skip(&storage.Entry{Index: 10, Body: batch.AppendTable(nil, []batch.Row{{Offset: 107, Count: 5}})}), ErrMalformed)
+	require.ErrorIs(t, c.Skip(&storage.Entry{Index: 10, Body: batch.AppendTable(nil, []batch.Row{{Offset: 108, Count: 1}, {Offset: 107, Count: 5}})}), ErrMalformed)
 	change(t, c, changeOf(Create, "a", 1, nil))
 	table := batch.AppendTable(nil, []batch.Row{{Partition: 0, Offset: 108, Count: 2}, {Partition: 1, Count: 3}})
 	require.NoError(t, c.Skip(&storage.Entry{Index: 11, Kind: storage.KindBatches, Offset: 108, Span: 5, Body: table}))
@@ -309,7 +309,7 @@ func TestMoveStarts(t *testing.T) {
 	c := New(20, DefaultPolicy)
 	change(t, c, changeOf(Create, "a", 1, nil), changeOf(Create, "b", 1, nil))
 	c.Commit(appendTo(t, c, 1, 2).Index)
-	starts := []Start{{1, 1}, {2, 1}}
+	starts := []Start{{2, 1}, {1, 1}}
 	expired := MoveStarts(c.Reader().AppliedSettings()+1, starts...)
 	change(t, c, changeOf(Delete, "a", 0, nil))
 
@@ -322,6 +322,7 @@ func TestMoveStarts(t *testing.T) {
 	applyControl(t, c, body)
 	_, start, _ := c.Reader().Policy(2)
 	require.EqualValues(t, 1, start)
+	require.Equal(t, []Start{{2, 1}, {1, 1}}, starts, "the caller's slice is not sorted")
 
 	change(t, c, changeOf(Alter, "b", 0, []SettingValue{set(RetentionMillis, "5")}))
 	_, err = c.Encode(expired, Leader{})
@@ -353,4 +354,34 @@ func TestDeletedTopicsFreeTheirMemory(t *testing.T) {
 	require.Nil(t, c.topics.partitions[1])
 	require.Empty(t, c.topics.grown)
 	require.Equal(t, newPolicies(DefaultPolicy), c.topics.policies)
+}
+
+// A catalog that took such a checkpoint for complete would not know a topic, and the cleaner would remove its records.
+func TestCheckpointWithMissingPart(t *testing.T) {
+	leader, c := New(20, DefaultPolicy), New(20, DefaultPolicy)
+	change(t, leader, changeOf(Create, "a", 1, nil), changeOf(Create, "b", 1, nil))
+	c.Reset(storage.Place{Index: 5, Offset: 1})
+	for number, last := 0, false; !last; number++ {
+		var body []byte
+		body, last = leader.Part(number == 0, 1)
+		if number != 1 {
+			applyControl(t, c, body)
+		}
+	}
+	require.False(t, c.Reader().Complete())
+	require.Zero(t, c.Reader().LogView().Decided, "it may not know an open transaction")
+}
+
+func TestEmptyQueueKeepsOnlyASmallBuffer(t *testing.T) {
+	for items, keeps := range map[int]bool{10: true, 2 * maxIdleQueue: false} {
+		var q queue[int]
+		for i := range items {
+			q.push(i)
+		}
+		for range items {
+			q.popFirst()
+		}
+		require.Zero(t, q.len())
+		require.Equal(t, keeps, cap(q.items) > 0)
+	}
 }

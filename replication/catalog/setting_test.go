@@ -179,4 +179,5 @@ func TestRetentionOfZeroBytes(t *testing.T) {
 	require.Equal(t, []uint32{2}, c.Reader().Oversized(retentionBytes))
 	require.True(t, c.Reader().HasSetting(2, RetentionBytes))
 	require.False(t, c.Reader().HasSetting(2, RetentionMillis))
+	require.Equal(t, []uint32{0, 2}, c.Reader().Oversized(func(*Policy) int64 { return 0 }), "also as the default")
 }

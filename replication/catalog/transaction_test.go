@@ -189,6 +189,8 @@ func TestEndedRangesAreBounded(t *testing.T) {
 		require.LessOrEqual(t, len(s.byPartition), maxEnded+1)
 	}
 	require.EqualValues(t, 5, s.firstOpen(0).first)
+	require.Equal(t, len(s.byPartition)-1, s.ended)
+	require.Positive(t, s.ended, "only a few commits visit all partitions")
 }
 
 // Readers of the whole log must stop at the transaction's first batch, whichever partitions it writes to later.

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/replication/catalog"
@@ -130,7 +131,7 @@ func (d *timed) rests() {
 	d.t.Helper()
 	require.NoError(d.t, d.pass(6*day))
 	d.disk.Inject(func(op vfs.Op, name string) error {
-		require.Equal(d.t, vfs.OpRead, op, name)
+		assert.Equal(d.t, vfs.OpRead, op, name) // not require, because the log must finish the operation before it can be closed
 		return nil
 	})
 	defer d.disk.Inject(nil)

@@ -191,3 +191,14 @@ func TestBusyExpensiveTopicIsOnTime(t *testing.T) {
 	d.advance(time.Hour)
 	require.NotZero(t, d.c.Delay().Overdue)
 }
+
+func TestTopicIsNotExpensiveWithoutCompaction(t *testing.T) {
+	d := newTimed(t)
+	p := d.change(catalog.Create, "t", 1, compact)[0]
+	d.append(storage.KindBatches, d.body(part{partition: p, codec: batch.CodecZstd, records: []storage.Record{{Key: make([]byte, 1<<20), Value: []byte{}}}}))
+	d.rests()
+	require.Equal(t, []SlowTopic{{"t", Expands}}, d.c.Delay().Topics)
+	d.change(catalog.Alter, "t", 0, valueOf(catalog.CleanupPolicy, "delete"))
+	d.rests()
+	require.Empty(t, d.c.Delay().Topics)
+}

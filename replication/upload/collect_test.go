@@ -132,3 +132,17 @@ func TestDisputedKeepDoesNotShortenTheHold(t *testing.T) {
 	s.DisputeKeep(false)
 	require.False(t, s.Status().HoldsCleaning)
 }
+
+func TestLongBacklogFillsSeveralObjects(t *testing.T) {
+	s := newServer(t)
+	s.o.Tier.ObjectBytes = 2000
+	for range 5 {
+		s.appendRecord()
+	}
+	s.tierRecord()
+	require.Len(t, s.bucket.keys("tier/"), 3)
+
+	s.moveToNewPrefix()
+	s.settle()
+	require.InDelta(t, s.contents().Size(), s.Status().Stored, 1000, "the copies count, too")
+}

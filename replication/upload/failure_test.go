@@ -57,6 +57,7 @@ func TestEachFailedRequestIsNoticed(t *testing.T) {
 		}
 		if failed != "" {
 			require.ErrorIs(t, errors.Join(s.Status().Err, s.Status().Tier.Err), errDown, "request %d: %s", failing, failed)
+			require.EqualValues(t, 1, s.Status().Failures)
 		}
 		s.tierRecord()
 	}

@@ -123,6 +123,7 @@ func TestTransfersArePaced(t *testing.T) {
 	s.appendRecord()
 	ship(t.Context())
 	require.Greater(t, paced(s.Maintain), recordBytes, "a base backup")
+	require.Greater(t, s.Status().Sent, int64(recordBytes))
 	tier(t.Context())
 
 	s.appendRecord()

@@ -77,3 +77,14 @@ func TestEachObjectHasOneTurn(t *testing.T) {
 	}
 	require.Len(t, turns, objects)
 }
+
+func TestScrubErrorEndsWithItsObject(t *testing.T) {
+	s := startTiered(t).fork()
+	s.settle()
+	s.scrubber.due = []bucket.Object{{Key: repository.TieredID{Partition: 5, Term: 1}.Key(), Size: 1000}}
+	s.bucket.fail("get tier/")
+	s.settle()
+	require.ErrorIs(t, s.Status().Err, errDown)
+	s.run(day) // the next listing does not have the object
+	require.NoError(t, s.Status().Err)
+}

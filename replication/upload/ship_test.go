@@ -1,11 +1,14 @@
 package upload
 
 import (
+	"errors"
 	"maps"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
@@ -100,4 +103,22 @@ func TestOutdatedHeadLeavesNoGap(t *testing.T) {
 	ranges := s.contents().Ranges()
 	require.Len(t, ranges, 1)
 	require.Equal(t, s.log.LastPlace(), ranges[0].End)
+}
+
+// The archived segments have the times of their clock entries, so that a restore need not download the later ones.
+func TestRestoreToTimeSkipsLaterArchive(t *testing.T) {
+	s := startArchiving(t)
+	point := repository.Point{Time: s.clock.now()}
+	var ends []storage.Place
+	for range 2 {
+		s.clock.elapsed += time.Second
+		now := s.clock.now().UnixMilli()
+		e := storage.NewEntry(s.committed()+1, s.Term(), storage.KindControl, catalog.ClockEntry{Earliest: now, Latest: now}.Encode())
+		require.NoError(t, errors.Join(s.log.WriteEntries(e), s.log.Commit(e.Index)))
+		s.Ship(t.Context(), true)
+		ends = append(ends, s.Status().Confirmed)
+	}
+	plan, err := s.contents().Plan(point)
+	require.NoError(t, err)
+	require.Equal(t, ends[0], plan.End)
 }
