@@ -1,9 +1,7 @@
 package inspect
 
 import (
-	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"os"
 	"path/filepath"
@@ -20,15 +18,12 @@ import (
 )
 
 // filesOf returns the contents of the files in the directory "log".
-func filesOf(t *testing.T, disk vfs.FS) map[string][]byte {
+func filesOf(t *testing.T, disk *vfs.Mem) map[string][]byte {
 	names, err := disk.List("log")
 	require.NoError(t, err)
 	files := map[string][]byte{}
 	for _, name := range names {
-		f, err := disk.Open("log/"+name, false)
-		require.NoError(t, err)
-		files[name], err = io.ReadAll(io.NewSectionReader(f, 0, 1<<30))
-		require.NoError(t, errors.Join(err, f.Close()))
+		files[name] = memRead(t, disk, "log/"+name)
 	}
 	return files
 }
