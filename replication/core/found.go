@@ -1,6 +1,7 @@
 package core
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 
@@ -215,9 +216,20 @@ func (c *Core) joinCluster(m *Message) {
 	c.reincarnate()
 }
 
-// foundSolo founds a cluster of one node. The log may already have entries, if its state file was lost.
+// ErrStateLost says that a log has entries of a leader, but not the state of a node. Without the watermarks and the fingerprint in that state,
+// deleted keys and aborted records could come back: see docs/internals/fingerprint.md.
+var ErrStateLost = errors.New("the log has lost its state file, which shows whether the segments belong together; " +
+	"if the directory is a copy, copy all files again, and if other nodes have the log, join them with an empty directory")
+
+// HadLeader reports whether a leader has appended to a log that ends at last. The storage library and the founders of a cluster use only term 1.
+func HadLeader(last storage.Place) bool { return last.Term > 1 }
+
+// foundSolo founds a cluster of one node.
 // The node's id is durable before nameVoter uses it, so that a second attempt after a crash uses the same id.
 func (c *Core) foundSolo() error {
+	if c.st.phase < phasePromised && HadLeader(c.log.LastPlace()) {
+		return fmt.Errorf("%w: %w", storage.ErrCorrupt, ErrStateLost)
+	}
 	if err := c.checkControls(c.log.FirstPlace().Index+1, 0); err != nil {
 		return err
 	}

@@ -1,6 +1,7 @@
 package core_test
 
 import (
+	"errors"
 	"math/rand/v2"
 	"syscall"
 	"testing"
@@ -96,19 +97,23 @@ func TestServerContinuesLibraryLog(t *testing.T) {
 	require.ErrorIs(t, err, storage.ErrShared)
 }
 
-// A solo node whose state file is lost continues with its log, as the same voter.
+// Without its state file, a solo node cannot tell whether its segments belong together.
 func TestSoloNodeWithLostState(t *testing.T) {
 	s, n := newSolo(t)
 	n.boot()
 	n.core.Append(values("a"))
 	s.settle()
-	self := n.core.Status().Self
 	n.stop()
 	require.NoError(t, n.disk.Remove("log/state"))
-	n.boot()
-	s.settle()
-	require.Equal(t, self, n.core.Status().Self)
-	require.Equal(t, []string{"a"}, n.values())
+	log, err := storage.Open("log", storage.Options{FS: n.disk, ManualCommit: true})
+	require.NoError(t, err)
+	require.ErrorIs(t, startAlone(log), storage.ErrCorrupt)
+}
+
+// startAlone creates the core of a single server, and closes its log.
+func startAlone(log *storage.Log) error {
+	_, err := core.New(core.Config{Self: 1, Nodes: []core.Node{{ID: 1}}, Preferred: 1, ElectionTicks: 10, ReportTicks: 5, TimeoutTicks: 30, Log: log, Rand: rand.New(rand.NewPCG(1, 1))})
+	return errors.Join(err, log.Close())
 }
 
 // A log with control entries of another program is rejected.
@@ -118,7 +123,7 @@ func TestControlEntriesOfAnotherProgramAreRejected(t *testing.T) {
 	require.NoError(t, err)
 	_, err = log.AppendControl([]byte("\x03theirs")).Wait()
 	require.NoError(t, err)
-	_, err = core.New(core.Config{Self: 1, Nodes: []core.Node{{ID: 1}}, Preferred: 1, ElectionTicks: 10, ReportTicks: 5, TimeoutTicks: 30, Log: log, Rand: rand.New(rand.NewPCG(1, 1))})
+	err = startAlone(log)
 	require.ErrorIs(t, err, core.ErrState)
 	require.ErrorContains(t, err, "entry 1 is a control entry of another program")
 }

@@ -7,6 +7,7 @@ import (
 	"math"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -59,7 +60,7 @@ func (s *Source) library() bool {
 
 // untouchedByNodes reports whether the state file is intact, and neither it nor an entry is from a node.
 func (s *Source) untouchedByNodes() bool {
-	return !s.noState() && s.Peer == 0 && !s.state.Topics && len(s.ends) == 0
+	return !s.noState() && s.Peer == 0 && !s.state.Topics && !core.HadLeader(s.End)
 }
 
 // describeLibrary sets the catalog to that of the converted log.

@@ -28,7 +28,7 @@ type Losses struct {
 	UnknownChanges bool
 	// UnknownObjects says that lost entries may have recorded objects, and no checkpoint repeats them. Holes may then be incomplete.
 	UnknownObjects bool
-	// Mixed says that the files were copied at different moments, so that records may be missing, and removed ones may be back.
+	// Mixed says that the files may have been copied at different moments, so that records may be missing, and removed ones may be back.
 	Mixed bool
 }
 

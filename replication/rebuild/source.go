@@ -201,6 +201,9 @@ func (s *Source) load(ctx context.Context) error {
 	}
 	if s.library() {
 		s.describeLibrary()
+	} else if s.Peer == 0 && core.HadLeader(s.End) {
+		s.Mixed = true
+		s.Damage = append(s.Damage, &storage.CorruptionError{Path: s.state.Path, Reason: core.ErrStateLost.Error()})
 	}
 	return nil
 }

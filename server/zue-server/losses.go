@@ -24,7 +24,7 @@ const (
 func (r *rebuilder) addConsentFlags(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&r.yes, "yes", false, "do not ask for confirmation")
 	cmd.Flags().StringSliceVar(&r.acceptLoss, "accept-loss", nil,
-		"continue despite these `losses`: tiered (the list of tiered objects), users (the last changes of users), consistency (the files were copied from a running server)")
+		"continue despite these `losses`: tiered (the list of tiered objects), users (the last changes of users), consistency (the files may have been copied from a running server)")
 	cmd.PreRunE = func(*cobra.Command, []string) error {
 		for _, loss := range r.acceptLoss {
 			if loss != lossOfTiered && loss != lossOfUsers && loss != lossOfConsistency {
@@ -86,7 +86,7 @@ func (r *rebuilder) describe(src *rebuild.Source) {
 	case src.UnknownObjects:
 		fmt.Fprintln(r.out, "- all tiered records whose objects were listed only in the damaged entries, although the bucket still has these objects")
 	case src.Mixed:
-		fmt.Fprintln(r.out, "- any that were overwritten, tiered or removed while the files were being copied")
+		fmt.Fprintln(r.out, "- if the files were copied from a running server: any that it overwrote, tiered or removed in the meantime")
 	case len(src.Lost) > 0 || src.LostEnd != nil || len(src.Holes) > 0:
 	case src.UnknownChanges:
 		fmt.Fprintln(r.out, "- the damaged entries had no records themselves, but they may have decided which records are kept")

@@ -1,6 +1,8 @@
 package main
 
 import (
+	"bytes"
+	"errors"
 	"os"
 	"path/filepath"
 	"testing"
@@ -11,9 +13,8 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// The copy has a segment from before the cleaner rewrote it, and the state file from afterwards.
-func TestCopyOfRunningServer(t *testing.T) {
-	t.Parallel()
+// mixedCopy returns a directory with a segment from before the cleaner rewrote it, and the state file from afterwards.
+func mixedCopy(t *testing.T) string {
 	original, dir := t.TempDir(), t.TempDir()
 	s := startIn(t, original, "")
 	require.NoError(t, s.CreateTopics(t.Context(), 1, "orders"))
@@ -28,14 +29,45 @@ func TestCopyOfRunningServer(t *testing.T) {
 	require.NoError(t, log.SetState(log.State()))
 	require.NoError(t, log.Close())
 	require.NoError(t, os.Rename(filepath.Join(dir, "state"), filepath.Join(mixed, "state")))
+	return mixed
+}
 
-	for _, args := range [][]string{{"--listen", "127.0.0.1", "0", mixed}, {"verify", mixed}, {"restore", mixed, t.TempDir()}} {
-		require.Contains(t, fails(t, args...), "from different moments", args)
+// No further loss or damage may hide that a copy is inconsistent.
+func TestCopyOfRunningServer(t *testing.T) {
+	t.Parallel()
+	const segment = "00000000000000000001.log"
+	original := mixedCopy(t)
+	for name, c := range map[string]struct {
+		file    string
+		change  func(content []byte) // nil removes the file
+		refusal string
+	}{
+		"intact files":   {"state", func([]byte) {}, "from different moments"},
+		"no state file":  {"state", nil, "has lost its state file"},
+		"damaged state":  {"state", func(b []byte) { copy(b, bytes.Repeat([]byte{1}, len(b))) }, "corrupt"},
+		"damaged header": {segment, func(b []byte) { b[20]++ }, "corrupt"},
+		"damaged footer": {segment, func(b []byte) { b[len(b)-500]++ }, "corrupt"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			mixed := copyOf(t, original)
+			path := filepath.Join(mixed, c.file)
+			content, err := os.ReadFile(path)
+			require.NoError(t, errors.Join(err, os.Remove(path)))
+			if c.change != nil {
+				c.change(content)
+				require.NoError(t, os.WriteFile(path, content, 0o600))
+			}
+			for range 2 { // the first start creates a missing state file
+				text := fails(t, "salvage", mixed, "--yes")
+				require.Contains(t, text, "--accept-loss consistency")
+				require.NotContains(t, text, "- none")
+				for _, args := range [][]string{{"verify", mixed}, {"restore", mixed, t.TempDir()}, {"--listen", "127.0.0.1", "0", mixed}} {
+					require.Contains(t, fails(t, args...), c.refusal, args)
+				}
+			}
+			succeeds(t, "salvage", mixed, "--yes", "--accept-loss=consistency")
+			_, err = startIn(t, mixed, "").Topic(t.Context(), "orders")
+			require.NoError(t, err)
+		})
 	}
-	text := fails(t, "salvage", mixed, "--yes")
-	require.Contains(t, text, "--accept-loss consistency")
-	require.NotContains(t, text, "- none")
-	succeeds(t, "salvage", mixed, "--yes", "--accept-loss=consistency")
-	_, err = startIn(t, mixed, "").Topic(t.Context(), "orders")
-	require.NoError(t, err)
 }

@@ -106,7 +106,7 @@ type dirWalk struct {
 	alone   bool // walks a single file
 
 	state       StateItem
-	fingerprint fingerprint
+	fingerprint uint64 // what the segments so far add to it
 	segments    []walkedSegment
 	now         int // position in segments of the current segment
 
@@ -305,7 +305,7 @@ func (d *dirWalk) segment() error {
 	if err := d.visitor(&item); err != nil || item.Void || item.Beyond {
 		return err
 	}
-	d.fingerprint.add(s)
+	d.fingerprint += s.header.Fingerprint()
 	return d.walkEntries(s, f)
 }
 

@@ -14,7 +14,7 @@ const (
 
 // ErrMixed says that the cleaned segments match none of the [Fingerprints] in the state file.
 var ErrMixed = errors.New("the state file and the segments are from different moments, as in a copy of a directory that was in use, " +
-	"or segments are missing; if the original still exists, stop its server, and copy it again")
+	"or segments are missing or damaged; if the original still exists, stop its server, and copy it again")
 
 // Fingerprints ties a state to the cleaned segments that it describes: see docs/internals/fingerprint.md. The two values differ only while
 // a cleaned segment gets its name. The zero value accepts any segments.
