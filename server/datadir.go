@@ -20,15 +20,16 @@ import (
 
 // ErrDataDir is wrapped by the error of a server whose data directory belongs to another server:
 //   - the directory has the log of another node;
-//   - a node of a cluster was started with a log that only the storage library has used, or that has lost its state file.
+//   - a node of a cluster was started with a log that only the storage library has used.
 //
 // The directory is not changed.
 var ErrDataDir = errors.New("data directory belongs to another server")
 
 // dirContents describes what a data directory contains.
 type dirContents struct {
-	entries bool // the log has entries, or had some
-	member  core.Identity
+	entries   bool // the log has entries, or had some
+	stateLost bool // there are segments, but no state file
+	member    core.Identity
 }
 
 // Address returns the host:port that the node of a data directory has in its cluster. It is empty if the directory is
@@ -64,6 +65,7 @@ func inspectDir(dir string) (dirContents, error) {
 	if err != nil {
 		return h, fmt.Errorf("inspect the data directory: %w", err)
 	}
+	h.stateLost = h.entries && state.Missing
 	if state.Copies[0] != nil && state.Copies[1] != nil {
 		err = fmt.Errorf("%s: %w", state.Path, state.Copies[0])
 	} else {
@@ -104,7 +106,7 @@ func checkMember(dir string, self core.NodeID, h dirContents) error {
 		return fmt.Errorf("%w: %s has the log of node %d of cluster %016x, not of node %d: give each node its own directory",
 			ErrDataDir, dir, node, h.member.Cluster, self)
 	case h.entries:
-		return fmt.Errorf("%w: %s has a log that was never in a cluster, or has lost its state file. To found a cluster with this log, "+
+		return fmt.Errorf("%w: %s has a log that was never in a cluster. To found a cluster with this log, "+
 			"start a single server with it, and add the other nodes (zue-client cluster add). To join an existing cluster, start with an empty directory", ErrDataDir, dir)
 	}
 	return nil

@@ -143,6 +143,10 @@ func (m *Member) start() (*instance, error) {
 func (m *Member) checkDir() error {
 	o := &m.opts
 	held, err := inspectDir(o.Dir)
+	if held.stateLost { // storage.Open would create one, which a second attempt to copy the directory might keep
+		return fmt.Errorf("%s: %w. If it is a copy, copy all files again. If other nodes have the log, join them with an empty directory. "+
+			"Otherwise run \"zue-server salvage %[1]s\"", o.Dir, core.ErrStateLost)
+	}
 	if len(o.Conf.Nodes) > 0 || o.Join {
 		err = cmp.Or(err, checkMember(o.Dir, o.Self, held))
 	} else {

@@ -111,7 +111,7 @@ type Output struct {
 }
 
 // New creates the core of a node whose log was just opened. It returns the errors of [Config.Validate] and of the log,
-// and errors that wrap [ErrState], [catalog.ErrNewerFormat], or both [ErrStateLost] and storage.ErrCorrupt.
+// and errors that wrap [ErrState], [ErrStateLost], [ErrStateOutdated] or [catalog.ErrNewerFormat].
 func New(cfg Config) (*Core, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("replication: %w", err)

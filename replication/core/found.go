@@ -1,7 +1,6 @@
 package core
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 
@@ -216,22 +215,14 @@ func (c *Core) joinCluster(m *Message) {
 	c.reincarnate()
 }
 
-// ErrStateLost says that a log has entries of a leader, but not the state of a node. Without the watermarks and the fingerprint in that state,
-// deleted keys and aborted records could come back: see docs/internals/fingerprint.md.
-var ErrStateLost = errors.New("the log has lost its state file, which shows whether the segments belong together; " +
-	"if the directory is a copy, copy all files again, and if other nodes have the log, join them with an empty directory")
-
-// HadLeader reports whether a leader has appended to a log that ends at last. The storage library and the founders of a cluster use only term 1.
-func HadLeader(last storage.Place) bool { return last.Term > 1 }
-
 // foundSolo founds a cluster of one node.
 // The node's id is durable before nameVoter uses it, so that a second attempt after a crash uses the same id.
 func (c *Core) foundSolo() error {
-	if c.st.phase < phasePromised && HadLeader(c.log.LastPlace()) {
-		return fmt.Errorf("%w: %w", storage.ErrCorrupt, ErrStateLost)
-	}
 	if err := c.checkControls(c.log.FirstPlace().Index+1, 0); err != nil {
 		return err
+	}
+	if c.st.phase < phasePromised && c.log.LastPlace().Index > 0 {
+		return fmt.Errorf("%w: %w", storage.ErrCorrupt, ErrStateLost)
 	}
 	c.makeVisible(c.log.LastPlace().Index)
 	if c.st.phase == phasePromised && slices.Equal(c.st.founders, []PeerID{c.st.self}) {
@@ -292,9 +283,7 @@ func (c *Core) checkControls(first, after uint64) error {
 	return nil
 }
 
-// ownControl reports whether a control entry may come before the first entry of a cluster of one: it may if it creates
-// a producer id, or if it is from nameVoter. In the latter case the state file was lost, and the node takes its id from
-// the entry. Logs of larger clusters also have other control entries.
+// ownControl reports whether a cluster of one can have written a control entry: it belongs to the catalog, or is from nameVoter.
 func (c *Core) ownControl(body []byte) bool {
 	if catalog.IsControl(body) {
 		return true
@@ -303,12 +292,5 @@ func (c *Core) ownControl(body []byte) bool {
 	if len(body) == 0 || body[0] != controlConfV2 || proto.Unmarshal(body[1:], &cc) != nil || len(cc.GetChanges()) != 1 {
 		return false
 	}
-	voter := PeerID(cc.Changes[0].GetNodeId())
-	if cc.Changes[0].GetType() != pb.ConfChangeAddNode || voter.Node() != c.cfg.Self {
-		return false
-	}
-	if c.st.phase < phasePromised {
-		c.st.self = voter
-	}
-	return true
+	return cc.Changes[0].GetType() == pb.ConfChangeAddNode && PeerID(cc.Changes[0].GetNodeId()).Node() == c.cfg.Self
 }

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -9,6 +10,15 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 
 	"github.com/zue-log/zue/storage"
+)
+
+// These errors say that deleted keys or aborted records could come back: see docs/internals/fingerprint.md. [New] wraps them together with
+// storage.ErrCorrupt.
+var (
+	// ErrStateLost says that a log has entries, but not the state of the node that wrote them.
+	ErrStateLost = errors.New("the log has lost its state file, which shows whether the segments belong together")
+	// ErrStateOutdated says that the log of the only voter has forgotten aborted transactions that, according to its state, it may still have.
+	ErrStateOutdated = errors.New("the state file is older than the newest entries, as in a copy of a directory that was in use")
 )
 
 // recordBoot saves whether the node syncs each append in this run. The node may have lost entries if it did not do so
@@ -50,7 +60,10 @@ func (c *Core) start() error {
 	}
 	first, last := c.log.FirstPlace(), c.log.LastPlace()
 	if c.st.alone() {
-		durable, ok := c.watermarks.ResumeAlone(c.view(), last.Index)
+		if c.watermarks.Outdated(c.view()) {
+			return fmt.Errorf("%w: %w", storage.ErrCorrupt, ErrStateOutdated)
+		}
+		durable, ok := c.watermarks.ResumeAlone(last.Index)
 		if !ok {
 			return fmt.Errorf("%w: the log ends after entry %d, and has lost later entries that name tiered records: restore it from the bucket", ErrState, last.Index)
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -210,4 +211,32 @@ func TestStateTransferOmitsAbortedBatches(t *testing.T) {
 	p.wipe(p.away)
 	p.requireSame()
 	require.NotContains(t, p.away.records(), "k:7", "the aborted batch was transferred")
+}
+
+// The copy has the state file and the sealed segments from before a purge, so their fingerprint is right. Its newest entries forget the range.
+func TestOutdatedSingleServerRefusesToStart(t *testing.T) {
+	s, n := newSolo(t)
+	n.checkpoint = 500
+	n.boot()
+	s.settle()
+	h := &history{cluster: s, led: n}
+	h.create()
+	h.create()
+	p := &transactor{history: h, id: n.core.Catalog().Producers().ID(n.do(core.NewControl(catalog.IssueProducerID())).Index)}
+	p.begin([]byte("aborted"))
+	p.end(catalog.Abort)
+	beforePurge := n.log.State()
+	p.until(func() bool { return p.limits().Forgotten > 0 }, func() { p.cleanAll(p.nodes) })
+	n.stop()
+	log, err := storage.Open("log", storage.Options{FS: n.disk, ManualCommit: true})
+	require.NoError(t, err)
+	require.NoError(t, log.SetState(beforePurge))
+	require.ErrorIs(t, startAlone(log), storage.ErrCorrupt)
+
+	src, err := rebuild.Open(t.Context(), "log", rebuild.Options{FS: n.disk, Salvage: true})
+	require.NoError(t, err)
+	require.True(t, src.Mixed)
+	_, err = src.Replace(t.Context(), "log", "log/old/damaged")
+	require.NoError(t, err)
+	n.boot()
 }

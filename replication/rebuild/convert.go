@@ -7,7 +7,6 @@ import (
 	"math"
 
 	"github.com/zue-log/zue/replication/catalog"
-	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -58,9 +57,9 @@ func (s *Source) library() bool {
 	return s.converting || s.plainBytes > 0 || s.untouchedByNodes()
 }
 
-// untouchedByNodes reports whether the state file is intact, and neither it nor an entry is from a node.
+// untouchedByNodes reports whether the state file is intact, and neither it nor an entry is from a node. The library uses only term 1.
 func (s *Source) untouchedByNodes() bool {
-	return !s.noState() && s.Peer == 0 && !s.state.Topics && !core.HadLeader(s.End)
+	return !s.noState() && s.Peer == 0 && !s.state.Topics && len(s.ends) == 0 && s.End.Term <= 1
 }
 
 // describeLibrary sets the catalog to that of the converted log.

@@ -201,9 +201,21 @@ func (s *Source) load(ctx context.Context) error {
 	}
 	if s.library() {
 		s.describeLibrary()
-	} else if s.Peer == 0 && core.HadLeader(s.End) {
-		s.Mixed = true
-		s.Damage = append(s.Damage, &storage.CorruptionError{Path: s.state.Path, Reason: core.ErrStateLost.Error()})
+	}
+	if err := s.checkState(); err != nil {
+		s.Mixed = !s.library()
+		s.Damage = append(s.Damage, &storage.CorruptionError{Path: s.state.Path, Reason: err.Error()})
+	}
+	return nil
+}
+
+// checkState returns why a server would refuse the log, even if each of its files is intact.
+func (s *Source) checkState() error {
+	switch {
+	case len(s.segments) > 0 && (s.state.Missing || s.Peer == 0 && !s.library()):
+		return core.ErrStateLost
+	case s.Alone && s.outdated():
+		return core.ErrStateOutdated
 	}
 	return nil
 }

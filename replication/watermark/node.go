@@ -154,10 +154,10 @@ func (n *Node) FinishSave(s State) { n.durable = s }
 // Rejoin withdraws the promise of Purged, because the node has taken a new incarnation, and is about to receive all entries again.
 func (n *Node) Rejoin() { n.current.Purged = 0 }
 
-// ResumeAlone is called when the only voter starts with a log that ends at index last. No other node can replace entries or a state file
+// ResumeAlone is called when the only voter starts with a log that ends at index last. No other node can replace entries
 // that it has lost, so its watermarks adapt to the log. ResumeAlone returns the state that the catalog may treat as durable, because
 // the next start would compute it again. It returns false if the log has lost entries with the objects of batches that it has dropped.
-func (n *Node) ResumeAlone(v View, last uint64) (durable State, ok bool) {
+func (n *Node) ResumeAlone(last uint64) (durable State, ok bool) {
 	s := &n.current
 	if last < s.Tiered {
 		return State{}, false
@@ -167,7 +167,7 @@ func (n *Node) ResumeAlone(v View, last uint64) (durable State, ok bool) {
 	}
 	s.UsedRaise = min(s.UsedRaise, last)
 	s.MetRaise = min(s.MetRaise, last)
-	s.Purged = max(min(s.Purged, last), v.Forgotten)
+	s.Purged = min(s.Purged, last)
 	durable = n.durable
 	durable.Purged = s.Purged
 	return durable, true

@@ -215,15 +215,15 @@ func TestTransfer(t *testing.T) {
 // The state file of a single server is newer than its segments.
 func TestResumeAlone(t *testing.T) {
 	n := NewNode(State{Progress: Progress{at(90), 90}, UsedRaise: 95, MetRaise: 95, Tiered: 40})
-	_, ok := n.ResumeAlone(View{}, 39)
+	_, ok := n.ResumeAlone(39)
 	require.False(t, ok)
-	durable, ok := n.ResumeAlone(View{}, 40)
+	durable, ok := n.ResumeAlone(40)
 	require.True(t, ok)
 	require.Equal(t, State{Progress: Progress{Purged: 40}, Tiered: 40}, durable.ForBackup())
 	require.Equal(t, State{Progress: Progress{at(40), 40}, UsedRaise: 40, MetRaise: 40, Tiered: 40, setbacks: 1}, n.Current())
 	require.Equal(t, NewCeiling(at(40)), n.TakeReplaced())
 
-	n.ResumeAlone(View{}, 40)
+	n.ResumeAlone(40)
 	require.Zero(t, n.TakeReplaced(), "a log that is compacted exactly to its end has lost nothing")
 }
 

@@ -101,6 +101,11 @@ func (r *rebuilder) describe(src *rebuild.Source) {
 		r.warn("changes of topics may be lost. Deleted topics and trimmed records can come back, and an earlier, shorter retention can apply again " +
 			"and remove records. Start the server with --clean-interval 24h at first, and check the topics and their settings")
 	}
+	if src.Mixed && src.Peer == 0 {
+		fmt.Fprintln(r.out)
+		r.warn("without its state file, the log does not say whether it belongs to a cluster. If other nodes have it, stop here, and join them with an " +
+			"empty directory: this node would become node 1 of a second cluster, and accept records that the others never get")
+	}
 	if src.UnknownOutcomes {
 		fmt.Fprintln(r.out, "\nThe list of aborted transactions is lost. Old aborted records that were not removed yet will count as committed.")
 	}

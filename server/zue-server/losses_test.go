@@ -57,17 +57,41 @@ func TestCopyOfRunningServer(t *testing.T) {
 				c.change(content)
 				require.NoError(t, os.WriteFile(path, content, 0o600))
 			}
-			for range 2 { // the first start creates a missing state file
-				text := fails(t, "salvage", mixed, "--yes")
-				require.Contains(t, text, "--accept-loss consistency")
-				require.NotContains(t, text, "- none")
-				for _, args := range [][]string{{"verify", mixed}, {"restore", mixed, t.TempDir()}, {"--listen", "127.0.0.1", "0", mixed}} {
-					require.Contains(t, fails(t, args...), c.refusal, args)
-				}
+			text := fails(t, "salvage", mixed, "--yes")
+			require.Contains(t, text, "--accept-loss consistency")
+			require.NotContains(t, text, "- none")
+			for _, args := range [][]string{{"verify", mixed}, {"restore", mixed, t.TempDir()}, {"--listen", "127.0.0.1", "0", mixed}} {
+				require.Contains(t, fails(t, args...), c.refusal, args)
 			}
 			succeeds(t, "salvage", mixed, "--yes", "--accept-loss=consistency")
 			_, err = startIn(t, mixed, "").Topic(t.Context(), "orders")
 			require.NoError(t, err)
 		})
 	}
+}
+
+// A refused start must not invent a state file. "cp -u" would keep it, and the next start would remove the segments before its origin.
+func TestMissingStateFile(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	state := filepath.Join(dir, "state")
+	log, err := storage.Open(dir, storage.Options{})
+	require.NoError(t, err)
+	_, err = log.Append(storage.Record{Value: []byte("v")})
+	require.NoError(t, errors.Join(err, log.Close(), os.Remove(state)))
+	require.Contains(t, fails(t, "--listen", "127.0.0.1", "0", dir), "has lost its state file")
+	require.NoFileExists(t, state)
+	succeeds(t, "salvage", dir, "--yes") // the library's log has no watermarks
+	startIn(t, dir, "").stop()
+
+	// The copy of the converted log has only entries of term 1, and the library gives it an empty state.
+	require.NoError(t, errors.Join(os.Remove(state), os.Remove(filepath.Join(dir, "00000000000000000002.log"))))
+	log, err = storage.Open(dir, storage.Options{})
+	require.NoError(t, err)
+	require.NoError(t, log.Close())
+	require.Contains(t, fails(t, "--listen", "127.0.0.1", "0", dir), "has lost its state file")
+	require.Contains(t, fails(t, "recover", dir, "--yes"), "zue-server salvage")
+	require.Contains(t, fails(t, "salvage", dir, "--yes"), "second cluster")
+	succeeds(t, "salvage", dir, "--yes", "--accept-loss=consistency")
+	startIn(t, dir, "")
 }

@@ -319,6 +319,8 @@ func (r *rebuilder) recover(ctx context.Context, from, dir string) error {
 		switch {
 		case src.Backup:
 			return false, fmt.Errorf("%s is a backup: run \"zue-server restore %s <data_dir>\"", from, from)
+		case src.Peer == 0 && src.Mixed:
+			return false, fmt.Errorf("without its state file, the log does not name the other nodes: use another node's log, or run \"zue-server salvage %s\"", from)
 		case src.Peer == 0, src.Alone:
 			return false, fmt.Errorf("nothing to recover: no other node has belonged to this log. Start it with: zue-server <port> %s", dir)
 		}
