@@ -60,6 +60,9 @@ func (t *transactionTable) forget(index uint64) {
 	t.aborted = left
 }
 
+// AddedForgotten returns what watermark.View.Forgotten will be when all added entries are committed.
+func (c *Catalog) AddedForgotten() uint64 { return *c.transactions.forgottenUpTo.added() }
+
 // KeepForgotten makes the catalog collect the ranges that later entries forget, without a limit. It is for a log whose aborted batches no
 // node has removed.
 func (c *Catalog) KeepForgotten() { c.transactions.forgotten = newAbortedSet(nil) }
@@ -92,7 +95,7 @@ func (c *Catalog) EncodeForget(purged uint64) []byte {
 			last = max(last, r.lastIndex)
 		}
 	}
-	if last <= *c.transactions.forgottenUpTo.added() {
+	if last <= c.AddedForgotten() {
 		return nil
 	}
 	return binary.AppendUvarint([]byte{controlForget}, last)

@@ -146,6 +146,8 @@ func New(cfg Config) (*Core, error) {
 		return nil, err
 	}
 	switch {
+	case st.alone() && c.watermarks.Outdated(watermark.View{Forgotten: topics.AddedForgotten()}): // the only voter will commit all its entries
+		return nil, fmt.Errorf("%w: %w", storage.ErrCorrupt, ErrStateOutdated)
 	case st.phase >= phaseActive:
 		if cfg.Unsynced || st.boot != "" {
 			c.recordBoot()

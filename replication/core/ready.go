@@ -240,7 +240,7 @@ func (c *Core) attachState(w *Write, commit uint64) {
 		w.watermarks = c.watermarks.BeginSave(c.view(), c.log.DurableIndex())
 	}
 	c.st.watermarks = w.watermarks
-	c.st.level = max(c.st.level, c.catalog.Reader().Level()) // the state file may have been lost
+	c.st.level = max(c.st.level, c.catalog.Reader().Level()) // the state file may be older than the log
 	st := c.st
 	st.commit, st.applied = commit, min(st.applied, commit)
 	st.confs = boundConfs(st)

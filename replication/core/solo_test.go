@@ -107,12 +107,13 @@ func TestSoloNodeWithLostState(t *testing.T) {
 	require.NoError(t, n.disk.Remove("log/state"))
 	log, err := storage.Open("log", storage.Options{FS: n.disk, ManualCommit: true})
 	require.NoError(t, err)
-	require.ErrorIs(t, startAlone(log), storage.ErrCorrupt)
+	require.ErrorIs(t, startAlone(log, false), storage.ErrCorrupt)
 }
 
 // startAlone creates the core of a single server, and closes its log.
-func startAlone(log *storage.Log) error {
-	_, err := core.New(core.Config{Self: 1, Nodes: []core.Node{{ID: 1}}, Preferred: 1, ElectionTicks: 10, ReportTicks: 5, TimeoutTicks: 30, Log: log, Rand: rand.New(rand.NewPCG(1, 1))})
+func startAlone(log *storage.Log, unsynced bool) error {
+	_, err := core.New(core.Config{Self: 1, Nodes: []core.Node{{ID: 1}}, Preferred: 1, ElectionTicks: 10, ReportTicks: 5, TimeoutTicks: 30,
+		Unsynced: unsynced, BootID: "boot", Log: log, Rand: rand.New(rand.NewPCG(1, 1))})
 	return errors.Join(err, log.Close())
 }
 
@@ -123,7 +124,7 @@ func TestControlEntriesOfAnotherProgramAreRejected(t *testing.T) {
 	require.NoError(t, err)
 	_, err = log.AppendControl([]byte("\x03theirs")).Wait()
 	require.NoError(t, err)
-	err = startAlone(log)
+	err = startAlone(log, false)
 	require.ErrorIs(t, err, core.ErrState)
 	require.ErrorContains(t, err, "entry 1 is a control entry of another program")
 }

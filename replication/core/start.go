@@ -60,9 +60,6 @@ func (c *Core) start() error {
 	}
 	first, last := c.log.FirstPlace(), c.log.LastPlace()
 	if c.st.alone() {
-		if c.watermarks.Outdated(c.view()) {
-			return fmt.Errorf("%w: %w", storage.ErrCorrupt, ErrStateOutdated)
-		}
 		durable, ok := c.watermarks.ResumeAlone(last.Index)
 		if !ok {
 			return fmt.Errorf("%w: the log ends after entry %d, and has lost later entries that name tiered records: restore it from the bucket", ErrState, last.Index)

@@ -5,6 +5,7 @@ import (
 	"math"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/replication/catalog"
@@ -228,10 +229,13 @@ func TestOutdatedSingleServerRefusesToStart(t *testing.T) {
 	beforePurge := n.log.State()
 	p.until(func() bool { return p.limits().Forgotten > 0 }, func() { p.cleanAll(p.nodes) })
 	n.stop()
-	log, err := storage.Open("log", storage.Options{FS: n.disk, ManualCommit: true})
-	require.NoError(t, err)
-	require.NoError(t, log.SetState(beforePurge))
-	require.ErrorIs(t, startAlone(log), storage.ErrCorrupt)
+	for _, c := range []struct{ unsynced, shared bool }{{}, {unsynced: true}, {shared: true}} {
+		log, err := storage.Open("log", storage.Options{FS: n.disk, ManualCommit: true})
+		require.NoError(t, err)
+		beforePurge.Shared = c.shared
+		require.NoError(t, log.SetState(beforePurge))
+		assert.ErrorIs(t, startAlone(log, c.unsynced), core.ErrStateOutdated, "%+v", c)
+	}
 
 	src, err := rebuild.Open(t.Context(), "log", rebuild.Options{FS: n.disk, Salvage: true})
 	require.NoError(t, err)

@@ -57,7 +57,7 @@ func (s *Source) library() bool {
 	return s.converting || s.plainBytes > 0 || s.untouchedByNodes()
 }
 
-// untouchedByNodes reports whether the state file is intact, and neither it nor an entry is from a node. The library uses only term 1.
+// untouchedByNodes reports whether the state file is intact, and neither it nor an entry is from a node. Without a leader, the term stays 1.
 func (s *Source) untouchedByNodes() bool {
 	return !s.noState() && s.Peer == 0 && !s.state.Topics && len(s.ends) == 0 && s.End.Term <= 1
 }

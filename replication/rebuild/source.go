@@ -203,7 +203,7 @@ func (s *Source) load(ctx context.Context) error {
 		s.describeLibrary()
 	}
 	if err := s.checkState(); err != nil {
-		s.Mixed = !s.library()
+		s.Mixed = s.Mixed || !s.library()
 		s.Damage = append(s.Damage, &storage.CorruptionError{Path: s.state.Path, Reason: err.Error()})
 	}
 	return nil

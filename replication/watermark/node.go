@@ -111,7 +111,7 @@ func (n *Node) noteMetRaise(v View) {
 	}
 }
 
-// Outdated reports whether the log may have batches of a forgotten aborted range. Such a node must join again with an empty log.
+// Outdated reports whether the log may have batches of a forgotten aborted range. Such a node must not continue with this log.
 func (n *Node) Outdated(v View) bool { return v.Outdated(n.current.Purged) }
 
 // NeedsSave reports whether the node's cleaner or the leader waits for a save. The log's entries are durable up to durableIndex.
