@@ -77,7 +77,7 @@ func TestRareBranches(t *testing.T) {
 	}
 }
 
-// findMarks returns the file of each call of [planted.Rare] in the repository, by the name of the mark.
+// findMarks returns the file of each call of [planted.Rare] outside of tests, by the name of the mark.
 func findMarks(t *testing.T) map[string]string {
 	call := regexp.MustCompile(`(?m)^\s*planted\.Rare\(("[^"]*")?`)
 	repository := os.DirFS(repositoryRoot)
@@ -89,7 +89,7 @@ func findMarks(t *testing.T) map[string]string {
 		if entry.IsDir() && path != "." && strings.HasPrefix(entry.Name(), ".") {
 			return fs.SkipDir
 		}
-		if entry.IsDir() || !strings.HasSuffix(path, ".go") {
+		if entry.IsDir() || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
 			return nil
 		}
 		source, err := fs.ReadFile(repository, path)
