@@ -20,8 +20,9 @@ func TestFormerUsersAreNotIgnored(t *testing.T) {
 	dir := t.TempDir()
 	log, err := storage.Open(dir, storage.Options{ManualCommit: true})
 	require.NoError(t, err)
+	noop := storage.NewEntry(1, 1, storage.KindControl, []byte{1}) // the first entry never creates a topic
 	body, _ := catalog.New(10, catalog.DefaultPolicy).Change([]catalog.Change{{Op: catalog.Create, Name: "__users", Partitions: 1}})
-	require.NoError(t, log.WriteEntries(storage.NewEntry(1, 1, storage.KindControl, body)))
+	require.NoError(t, log.WriteEntries(noop, storage.NewEntry(2, 1, storage.KindControl, body)))
 	require.NoError(t, log.Close())
 	require.NoError(t, os.Remove(filepath.Join(dir, "state")))
 	src, err := rebuild.Open(t.Context(), dir, rebuild.Options{Salvage: true})

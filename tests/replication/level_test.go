@@ -176,5 +176,5 @@ func testLevelOfSingleServer(t *testing.T, newer string) {
 	info, err := os.Stat(state)
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(state, bytes.Repeat([]byte("x"), int(info.Size())), 0o600))
-	rebuild("salvage", n.Dir, "--yes") // only the checkpoint has the level
+	rebuild("salvage", n.Dir, "--yes", "--accept-loss=consistency") // only the checkpoint has the level
 }
