@@ -272,7 +272,7 @@ func (n *node) applyAck(f *shareRequest, a heldJob, v *verdict) {
 	j := a.job
 	own := func(l *lock) bool { return l.holder.Name == a.holder }
 	if !slices.ContainsFunc(n.locks[j], own) {
-		restored := f.receipts && (n.hasReceipt(j, a.holder) || !n.modelled())
+		restored := f.receipts && (!n.modelled() || n.hasReceipt(j, a.holder, n.core.BasicStatus().Term))
 		if !restored {
 			n.violated("node %d lets %s acknowledge %v without a lock", n.id, a.holder, j)
 		}

@@ -21,12 +21,13 @@ type reservation struct {
 	holder string        // of the receipt that is granted or given back; "": the job is released or redriven
 	until  time.Duration // 0: the job is free
 	number int           // the order in which machines have made the reservations
+	term   uint64        // of the leader that has made it
 }
 
 // reserve adds a reservation to a verdict. It counts when the verdict is committed.
-func (w *world) reserve(v *verdict, j job, holder string, until time.Duration) {
-	w.lastReservation++
-	v.reservations = append(v.reservations, reservation{j, holder, until, w.lastReservation})
+func (n *node) reserve(v *verdict, j job, holder string, until time.Duration) {
+	n.lastReservation++
+	v.reservations = append(v.reservations, reservation{j, holder, until, n.lastReservation, n.machineTerm})
 }
 
 // reservationUpTo returns the last committed reservation of a job that has at most this number.
@@ -40,11 +41,12 @@ func (w *world) reservationUpTo(j job, number int) reservation {
 }
 
 // hasReceipt reports whether the log says that a holder has locked a job. It ignores locks that were given back, because a request
-// also gives back locks that never got into the log.
-func (w *world) hasReceipt(j job, holder string) bool {
+// also gives back locks that never got into the log. It also ignores later terms: a deposed leader cannot know them, and its own
+// change can no longer be committed.
+func (w *world) hasReceipt(j job, holder string, term uint64) bool {
 	for _, r := range slices.Backward(w.jobs[j].reservations) {
 		givenBack := r.holder != "" && r.until == 0
-		if !givenBack {
+		if !givenBack && r.term <= term {
 			return r.holder == holder
 		}
 	}
