@@ -70,7 +70,7 @@ func TestExcerptsFormALog(t *testing.T) {
 			at = e.Last
 		}
 		require.Len(t, controls, n/10)
-		c := open(t, "copy", Options{FS: disk, ManualCommit: true})
+		c := open(t, "copy", Options{AdoptSegments: true, FS: disk, ManualCommit: true})
 		want, err := l.PlaceAfter(n)
 		require.NoError(t, err)
 		require.Equal(t, want, c.LastPlace(), "the chain covers all entries, and the uncommitted one is left out")

@@ -61,6 +61,10 @@ type Options struct {
 	// ManualCommit is for a replica, whose durable entries may still be truncated. Readers see only entries that Commit
 	// has declared committed. A log whose State is Shared cannot be opened without this option.
 	ManualCommit bool
+	// AdoptSegments lets Open create a state file for a directory that has segments but no state. It is for programs
+	// that assemble a log from segments, and know that none is missing: the log starts with the first segment, and an
+	// older one that is added later is deleted. Without this option or ReadOnly, Open fails with ErrCorrupt.
+	AdoptSegments bool
 	// Events are functions that the log calls when something happens.
 	Events Events
 	// OtherFiles names files that the caller keeps in the directory. Open logs no warning about them.

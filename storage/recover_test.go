@@ -79,7 +79,10 @@ func seedOf(b []byte) layout.Seed { return layout.NewSeed(binary.LittleEndian.Ui
 // index.
 func forget(t *testing.T, dir, last string) {
 	t.Helper()
-	require.NoError(t, os.Remove(filepath.Join(dir, layout.StateName)))
+	edit(t, filepath.Join(dir, layout.StateName), func(b []byte) []byte {
+		copy(b[layout.MarkAt:], layout.EncodeMark(0))
+		return b
+	})
 	require.NoError(t, os.Remove(last[:len(last)-len(".log")]+".index"))
 }
 
@@ -631,4 +634,34 @@ func TestFirstEntryIsDamaged(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, r.Damage, 1)
 	}
+}
+
+// Someone opens a copy that has only the newest segments so far, and then copies the files that are still missing.
+// If the first Open created a state file, the second would delete the older segments as truncated ones.
+func TestIncompleteCopyWithoutState(t *testing.T) {
+	original, copied := t.TempDir(), t.TempDir()
+	logs := fill(t, original, 100)
+	copyIfMissing := func(path string) {
+		if err := os.Link(path, filepath.Join(copied, filepath.Base(path))); !os.IsExist(err) {
+			require.NoError(t, err)
+		}
+	}
+	copyIfMissing(logs[len(logs)-1])
+	l, refusal := Open(copied, small)
+	if refusal == nil {
+		require.NoError(t, l.Close())
+	}
+
+	for _, path := range append(logs, filepath.Join(original, layout.StateName)) {
+		copyIfMissing(path)
+	}
+	l = open(t, copied, small)
+	checkAll(t, l, 100)
+	require.NoError(t, l.Close())
+	require.ErrorIs(t, refusal, ErrCorrupt)
+
+	// An interrupted copy can also leave an empty state file.
+	require.NoError(t, os.Truncate(filepath.Join(copied, layout.StateName), 0))
+	_, err := Open(copied, small)
+	require.ErrorIs(t, err, ErrCorrupt)
 }

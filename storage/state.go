@@ -60,11 +60,17 @@ func (l *Log) openState() (err error) {
 	sf.file, err = l.fs.Open(sf.path, !l.opts.ReadOnly)
 	switch {
 	case err == nil:
-		return sf.read(!l.opts.ReadOnly)
+		if err := sf.read(!l.opts.ReadOnly); err != nil {
+			return err
+		}
+		return l.refuseLostState()
 	case !errors.Is(err, fs.ErrNotExist):
 		return fmt.Errorf("open state: %w", err)
 	case l.opts.ReadOnly:
 		return nil // recovery warns about it
+	}
+	if err := l.refuseLostState(); err != nil {
+		return err
 	}
 	if sf.file, err = l.fs.Create(sf.path); err == nil {
 		err = sf.file.Allocate(layout.StateFileSize)
@@ -74,6 +80,26 @@ func (l *Log) openState() (err error) {
 	}
 	if err != nil {
 		return fmt.Errorf("create state: %w", err)
+	}
+	return nil
+}
+
+// refuseLostState returns an error if the directory has segments but no saved state. A crash cannot cause that, because
+// the state is durable before the first segment is created, so the directory is probably an incomplete copy. A new state
+// would make the log start at the first segment so far, and the next Open would delete older ones that arrive later.
+func (l *Log) refuseLostState() error {
+	if l.state.now.Sequence > 0 || l.opts.ReadOnly || l.opts.AdoptSegments {
+		return nil
+	}
+	names, err := l.fs.List(l.dir)
+	if err != nil {
+		return err
+	}
+	for _, name := range names {
+		if _, ext, ok := layout.ParseName(name); ok && ext == ".log" {
+			return fmt.Errorf("%w: the state file is missing or empty; if the directory is a copy, "+
+				"copy all files again, otherwise run \"zue-server salvage %s\"", ErrCorrupt, l.dir)
+		}
 	}
 	return nil
 }

@@ -105,7 +105,7 @@ func TestSoloNodeWithLostState(t *testing.T) {
 	s.settle()
 	n.stop()
 	require.NoError(t, n.disk.Remove("log/state"))
-	log, err := storage.Open("log", storage.Options{FS: n.disk, ManualCommit: true})
+	log, err := storage.Open("log", storage.Options{FS: n.disk, ManualCommit: true, AdoptSegments: true})
 	require.NoError(t, err)
 	require.ErrorIs(t, startAlone(log, false), storage.ErrCorrupt)
 }

@@ -25,7 +25,13 @@ func (s *Source) build(ctx context.Context, dir string) (id core.Identity, err e
 	if err != nil {
 		return id, err
 	}
-	log, err := storage.Open(dir, storage.Options{ManualCommit: true, SegmentBytes: s.o.SegmentBytes, FS: s.o.FS, Executor: s.o.Executor})
+	log, err := storage.Open(dir, storage.Options{
+		ManualCommit:  true,
+		AdoptSegments: true,
+		SegmentBytes:  s.o.SegmentBytes,
+		FS:            s.o.FS,
+		Executor:      s.o.Executor,
+	})
 	if err != nil {
 		return id, err
 	}

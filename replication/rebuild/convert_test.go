@@ -188,7 +188,7 @@ func TestNodeWithoutStateNeedsNoConversion(t *testing.T) {
 		s.write(records, 0)
 		s.stop()
 		require.NoError(t, disk.Remove("data/state"))
-		log, err := openAsLibrary(disk)
+		log, err := storage.Open("data", storage.Options{FS: disk, AdoptSegments: true})
 		require.NoError(t, err)
 		require.False(t, NeedsConversion(log))
 		require.NoError(t, log.Close())

@@ -86,7 +86,7 @@ func TestMissingStateFile(t *testing.T) {
 
 	// The copy of the converted log has only entries of term 1, and the library gives it an empty state.
 	require.NoError(t, errors.Join(os.Remove(state), os.Remove(filepath.Join(dir, "00000000000000000002.log"))))
-	log, err = storage.Open(dir, storage.Options{})
+	log, err = storage.Open(dir, storage.Options{AdoptSegments: true})
 	require.NoError(t, err)
 	require.NoError(t, log.Close())
 	require.Contains(t, fails(t, "--listen", "127.0.0.1", "0", dir), "has lost its state file")

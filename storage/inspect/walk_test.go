@@ -738,7 +738,7 @@ func TestWalkAgreesWithOpen(t *testing.T) {
 			memWrite(t, disk, path, bad, pos)
 		}
 		w := walk(t, disk, "log")
-		l, err := storage.Open("log", storage.Options{SegmentBytes: storage.MinSegmentBytes, IndexInterval: 256, FS: disk, Executor: executor.NewManual(time.Unix(1, 0))})
+		l, err := storage.Open("log", storage.Options{SegmentBytes: storage.MinSegmentBytes, IndexInterval: 256, AdoptSegments: true, FS: disk, Executor: executor.NewManual(time.Unix(1, 0))})
 		if err != nil {
 			require.NotEmpty(t, w.report.Damage, "seed %d: %v", seed, err)
 			continue
