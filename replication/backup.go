@@ -25,7 +25,7 @@ const (
 	tierInterval = time.Second
 )
 
-// Backup configures a continuous backup, and the place of tiered records: see BUCKET.md and TIERING.md.
+// Backup configures a continuous backup, and the place of tiered records: see docs/internals/continuous-backup.md and docs/internals/tiered-storage.md.
 type Backup = upload.Config
 
 // BackupStatus describes the upload of a continuous backup.

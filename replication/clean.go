@@ -77,7 +77,7 @@ func (n *Node) reportCleaned(ctx context.Context) (core.Expiry, error) {
 	})
 }
 
-// Delay says by how much a node has missed a deadline for removing records from its files, and why: see DEADLINES.md.
+// Delay says by how much a node has missed a deadline for removing records from its files, and why: see docs/internals/deletion-deadlines.md.
 type Delay = cleaner.Delay
 
 // Delay returns the node's present delay. It does not block.

@@ -52,12 +52,12 @@ type Options struct {
 	// catch up. After a second without appends, there is no bound. Default: DefaultCatchUpRate.
 	CatchUpRate int64
 	// MemoryBytes is about how much memory the node needs under load, at least MinMemoryBytes. [MaxInFlightBytes], the recent
-	// entries, the entries on their way to followers, and the cleaner's table of keys follow from it; README.md has the shares.
+	// entries, the entries on their way to followers, and the cleaner's table of keys follow from it; docs/internals/replication.md has the shares.
 	// Readers of tiered records use half as much again. Default: DefaultMemoryBytes.
 	MemoryBytes int
 	// CleanInterval is the time between two attempts to remove old records. Default: 10 s.
 	CleanInterval time.Duration
-	// MinBound is the least value of segment.ms and max.compaction.lag.ms that has an effect: see DEADLINES.md. Deadlines hold if it is
+	// MinBound is the least value of segment.ms and max.compaction.lag.ms that has an effect: see docs/internals/deletion-deadlines.md. Deadlines hold if it is
 	// at least CleansPerBound times CleanInterval, which is the default.
 	MinBound time.Duration
 	// Free returns the free space and the size of the log's disk, in bytes. If little is free, the node refuses appends of

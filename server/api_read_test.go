@@ -210,7 +210,7 @@ func TestAPICursorAfterAbortedRecords(t *testing.T) {
 	const path = "/v1/records?topics=t,default"
 	cursor, err := base64.RawURLEncoding.DecodeString(a.page(path + "&limit=2").Cursor)
 	require.NoError(t, err)
-	require.EqualValues(t, 12, binary.BigEndian.Uint64(cursor[8:]), "the sum of the offsets: see HTTP.md")
+	require.EqualValues(t, 12, binary.BigEndian.Uint64(cursor[8:]), "the sum of the offsets: see docs/internals/http.md")
 	for sum, status := range map[uint64]int{2: http.StatusOK, 1: http.StatusConflict} {
 		binary.BigEndian.PutUint64(cursor[8:], sum)
 		a.want(status, "GET "+path+"&cursor="+base64.RawURLEncoding.EncodeToString(cursor), "")

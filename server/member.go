@@ -28,7 +28,7 @@ const (
 	// failedDrain limits how long a failed node waits for its clients to read their answers.
 	failedDrain = 2 * time.Second
 	// noLeaderAdvice is for a node that has put its log aside. It cannot join if a majority has done that.
-	noLeaderAdvice = `if the cluster elects no leader, follow "A damaged disk" in docs/guides/failures.md`
+	noLeaderAdvice = `if the cluster elects no leader, follow "A damaged disk" in docs/guides/disaster-recovery.md`
 )
 
 // Member is a running node of a cluster, or a single server: its log, its [replication.Node], the connections to other

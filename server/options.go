@@ -109,7 +109,7 @@ type MemberOptions struct {
 	// settings. 0: no limit.
 	RetentionAge   time.Duration
 	RetentionBytes int64
-	// Backup, if it has a bucket, turns on the continuous backup: see docs/guides/bucket.md. Use the same values on all nodes.
+	// Backup, if it has a bucket, turns on the continuous backup: see docs/guides/continuous-backup.md. Use the same values on all nodes.
 	Backup replication.Backup
 	// Deadlines say how long removed and overwritten records may stay in the files.
 	Deadlines Deadlines

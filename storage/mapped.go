@@ -13,7 +13,7 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// This file maps sealed segments on demand: see LARGE.md.
+// This file maps sealed segments on demand: see docs/internals/large-logs.md.
 
 // maxLeased is the number of segments that leases may keep mapped, besides Options.MappedSegments. Linux allows a process
 // 65,530 mappings by default, a segment has three, and Go ends the process if it cannot get one.

@@ -10,7 +10,7 @@ import (
 )
 
 // A page fault reads up to half a megabyte around its page, and blocks a thread without Go's scheduler knowing. So a reader
-// first loads the pages that it needs, with system calls. LARGE.md has the design.
+// first loads the pages that it needs, with system calls. docs/internals/large-logs.md has the design.
 const (
 	// A reader loads a whole block of blockPages once readers have asked for denseReads ranges in it. These ranges have then cost
 	// the disk about as much time as the block does.

@@ -12,7 +12,7 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// This file searches summaries; summarize.go makes them. LARGE.md has the design.
+// This file searches summaries; summarize.go makes them. docs/internals/large-logs.md has the design.
 
 // summary says which of some adjacent sealed segments have batches of a partition. After cleaning, it names too many.
 type summary struct {

@@ -59,7 +59,7 @@ type Change struct {
 	Settings []SettingValue
 	// ID, unless it is zero, is the id that the topic must have. Create ignores it.
 	ID TopicID
-	// Import makes Create begin an import from Source, Alter finish it, and Delete abort it: see ../IMPORT.md. Source has 1 to
+	// Import makes Create begin an import from Source, Alter finish it, and Delete abort it: see docs/internals/import.md. Source has 1 to
 	// [MaxValue] printable ASCII characters. Alter needs LogEnd, the global offset at the end of the log, which package core sets.
 	Import bool
 	Source string

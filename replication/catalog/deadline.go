@@ -1,6 +1,6 @@
 package catalog
 
-// These methods are for the deadlines by which nodes remove records from their files: see DEADLINES.md.
+// These methods are for the deadlines by which nodes remove records from their files: see docs/internals/deletion-deadlines.md.
 
 // maxHurried bounds topicTable.hurried.
 const maxHurried = 100_000

@@ -9,7 +9,7 @@ import (
 	"github.com/zue-log/zue/replication/planted"
 )
 
-// ../IMPORT.md describes imports.
+// docs/internals/import.md describes imports.
 
 // MaxImportOffset is the greatest offset at which an imported batch can begin. So offsets stay exact as numbers of JSON.
 const MaxImportOffset = 1 << 52

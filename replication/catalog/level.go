@@ -5,7 +5,7 @@ import (
 	"fmt"
 )
 
-// Level is a format level: it says which formats a log may have. docs/explanations/levels.md has the rules.
+// Level is a format level: it says which formats a log may have. docs/explanations/format-levels.md has the rules.
 type Level uint8
 
 // FirstLevel is the level of a new log.

@@ -15,7 +15,7 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// The catalog knows the objects in the bucket that have the older records of tiered partitions: see TIERING.md.
+// The catalog knows the objects in the bucket that have the older records of tiered partitions: see docs/internals/tiered-storage.md.
 
 // MaxObjects is the number of objects at which no further one is recorded. An object takes about 150 bytes of memory, and 45 in a checkpoint.
 const MaxObjects = 500_000

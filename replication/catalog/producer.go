@@ -12,7 +12,7 @@ import (
 const (
 	// MaxBatches is the number of batches that are remembered for each producer and partition.
 	MaxBatches = batch.MaxInFlight
-	// MaxProducers is the number of pairs of a producer and a partition that are remembered. README.md says which
+	// MaxProducers is the number of pairs of a producer and a partition that are remembered. docs/internals/replication.md says which
 	// pairs are forgotten.
 	MaxProducers = 100_000
 )

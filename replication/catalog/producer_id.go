@@ -10,7 +10,7 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// A producer id is (owner*serials + serial number) * scramble, modulo 2^63. README.md has the reasons.
+// A producer id is (owner*serials + serial number) * scramble, modulo 2^63. docs/internals/replication.md has the reasons.
 const (
 	owners  = 1 << 23
 	serials = 1 << 40

@@ -10,7 +10,7 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// Marker begins or ends the transaction of a producer. It is the header of a record in a control batch: see TRANSACTIONS.md.
+// Marker begins or ends the transaction of a producer. It is the header of a record in a control batch: see docs/internals/transactions.md.
 type Marker struct {
 	Kind     MarkerKind
 	Producer int64

@@ -10,7 +10,7 @@ import (
 )
 
 // The cleaner removes aborted batches from each segment that it may clean, however few they are. The cluster can forget their
-// ranges only afterwards: see TRANSACTIONS.md in package replication.
+// ranges only afterwards: see docs/internals/transactions.md in package replication.
 
 // crowded is the number of aborted ranges from which on the cleaner releases their segments at once.
 const crowded = catalog.MaxAborted / 4

@@ -9,7 +9,7 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// Timers make the cleaner remove records in bounded time, even if that is not worth the work. DEADLINES.md in package
+// Timers make the cleaner remove records in bounded time, even if that is not worth the work. docs/internals/deletion-deadlines.md in package
 // replication has the rules. Their times are milliseconds on the clock of Options.Now.
 
 // timer says when the cleaner begins some work, and when it should have finished.

@@ -9,7 +9,7 @@ import (
 // raft uses a new membership only when it knows that the change is committed, and it learns that only from a leader. A node
 // that has missed the commit, or forgotten it in a crash, may thus wait for the votes of nodes that no longer exist. If it has
 // the longest log, it also refuses to vote for the others. So nodes without a leader tell each other which change is committed.
-// See "Elections after a change of membership" in ../README.md.
+// See "Elections after a change of membership" in docs/internals/replication.md.
 
 // announceCommit tells the other nodes about the last change of membership that this node has applied. It does so once per
 // election timeout, and only while there is no leader.

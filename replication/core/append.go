@@ -59,7 +59,7 @@ type Append struct {
 	// partition, but independent ones may share a partition, except as [Batch.SharesSequence] says.
 	Batches     []Batch
 	Independent bool
-	// Imported batches are for topics that are being imported, and only for these: see ../IMPORT.md. They must be conditional, and
+	// Imported batches are for topics that are being imported, and only for these: see docs/internals/import.md. They must be conditional, and
 	// have no producer. They may have gaps, and a partition may have several. Imported excludes Independent.
 	Imported bool
 	// Tag and Started are for the caller. The core does not use them.

@@ -10,7 +10,7 @@ import (
 )
 
 // The catalog has the cluster's format level. The state has the highest level that this node's files may have, and gets it
-// before the log does. docs/explanations/levels.md has the design.
+// before the log does. docs/explanations/format-levels.md has the design.
 
 // ErrRaiseRefused is wrapped by the error of a request from [NewLevel] that the leader refuses. Nothing was appended.
 var ErrRaiseRefused = errors.New("the format level was not changed")

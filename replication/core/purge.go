@@ -7,7 +7,7 @@ import (
 	"github.com/zue-log/zue/replication/watermark"
 )
 
-// How the cluster forgets aborted ranges: see invariants 4 to 6 in TRANSACTIONS.md.
+// How the cluster forgets aborted ranges: see invariants 4 to 6 in docs/internals/transactions.md.
 
 // tickForget lets a leader append an entry that forgets the ranges whose batches no member has.
 func (c *Core) tickForget() {

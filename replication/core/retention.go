@@ -41,7 +41,7 @@ type Cleaned struct {
 type Needs struct {
 	Room Room
 	// Wanted is the index up to which the node must clean soon, and may not yet; or 0. Wake is a time, in Unix milliseconds,
-	// after which it needs a clock entry; or 0. See DEADLINES.md.
+	// after which it needs a clock entry; or 0. See docs/internals/deletion-deadlines.md.
 	Wanted uint64
 	Wake   int64
 }

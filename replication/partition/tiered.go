@@ -11,7 +11,7 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// Before its local start, a partition is in the bucket: see TIERING.md in package replication. The local start can move during a read
+// Before its local start, a partition is in the bucket: see docs/internals/tiered-storage.md in package replication. The local start can move during a read
 // of the log, and the cleaner can then remove the batches. So each such read is followed by a call of isLocal.
 
 // objectsFrom returns the live objects of a partition that end after an offset. Without any, the log has the records from there on.

@@ -1,5 +1,5 @@
 // Package statelog keeps the state of a machine in a compacted topic. A [Runner] runs a [Machine] on the leader, and a
-// [Follower] applies committed records on any node. README.md has the invariants.
+// [Follower] applies committed records on any node. docs/internals/replication.md has the invariants.
 package statelog
 
 import (

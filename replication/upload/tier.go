@@ -17,7 +17,7 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// The leader moves the older records of tiered partitions to the bucket: see TIERING.md in package replication.
+// The leader moves the older records of tiered partitions to the bucket: see docs/internals/tiered-storage.md in package replication.
 
 const (
 	// defaultObjectBytes is large because each object costs two requests, and memory on each node.

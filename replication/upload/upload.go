@@ -1,5 +1,5 @@
-// Package upload keeps a continuous backup of the log in a bucket, and moves tiered records there, while its node leads. BUCKET.md and
-// TIERING.md in package replication have the design.
+// Package upload keeps a continuous backup of the log in a bucket, and moves tiered records there, while its node leads. docs/internals/continuous-backup.md and
+// docs/internals/tiered-storage.md in package replication have the design.
 //
 // An [Uploader] gets its time from Options.Now, so the simulator can run it. Its owner calls [Uploader.Ship], [Uploader.Maintain],
 // [Uploader.Tier] and [Uploader.Scrub] many times within each interval, on one goroutine each. They wait for the bucket.

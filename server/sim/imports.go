@@ -15,7 +15,7 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// This file imports topics, and compares the committed batches with their source. See replication/IMPORT.md.
+// This file imports topics, and compares the committed batches with their source. See docs/internals/import.md.
 
 func (w *world) imports() bool { return w.plan.imports }
 

@@ -20,7 +20,7 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// This file tiers topics, and compares the objects in the bucket with the model. See replication/TIERING.md.
+// This file tiers topics, and compares the objects in the bucket with the model. See docs/internals/tiered-storage.md.
 
 // tierPlan is what a seed draws for its tiered topics. It is zero without them.
 type tierPlan struct{ objectBytes, blockBytes, cacheBytes int }

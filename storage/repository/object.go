@@ -1,5 +1,5 @@
 // Package repository keeps backups of a log in a [bucket.Bucket]: bases, which are snapshots, and pieces, which have the entries after
-// them. FORMAT.md describes the objects, and replication/BUCKET.md the invariants.
+// them. FORMAT.md describes the objects, and docs/internals/continuous-backup.md the invariants.
 //
 //	contents, err := repository.Survey(ctx, b, repository.Transfer{})
 //	written, err := contents.WriteBase(ctx, source, repository.BaseOptions{Time: time.Now()})

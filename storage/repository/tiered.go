@@ -18,7 +18,7 @@ import (
 )
 
 // Tiered objects have the batches that nodes have removed from their disks. A repository only stores them: the cluster's log says which
-// ones exist. replication/TIERING.md has the design.
+// ones exist. docs/internals/tiered-storage.md has the design.
 
 // Lengths of the parts of a tiered object, in bytes: see FORMAT.md.
 const (

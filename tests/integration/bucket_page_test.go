@@ -16,13 +16,13 @@ var varying = regexp.MustCompile(`(\S*\d\S*|\s|pieces?)+`)
 
 func TestBucketPage(t *testing.T) {
 	t.Parallel()
-	sh := runBucketPage(t, "docs/guides/bucket.md")
+	sh := runBucketPage(t, "docs/guides/continuous-backup.md")
 	require.Regexp(t, `orders +1 +100\n`, sh.run(0, "zue-server verify rescued"))
 }
 
 func TestTieringPage(t *testing.T) {
 	t.Parallel()
-	runBucketPage(t, "docs/guides/tiering.md")
+	runBucketPage(t, "docs/guides/tiered-storage.md")
 }
 
 func TestBucketMistakesPage(t *testing.T) {

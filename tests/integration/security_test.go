@@ -14,7 +14,7 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
-// TestSecurityGuide runs the five steps and the tokens of docs/guides/security.md, the login of docs/guides/logins.md, and then the other commands
+// TestSecurityGuide runs the five steps and the tokens of docs/guides/security.md, the login of docs/guides/certificates-and-acls.md, and then the other commands
 // for users.
 func TestSecurityGuide(t *testing.T) {
 	t.Parallel()
@@ -27,7 +27,7 @@ func TestSecurityGuide(t *testing.T) {
 	for i := range steps {
 		steps[i], _, _ = strings.Cut(steps[i], "```")
 	}
-	logins := strings.Split(strings.ReplaceAll(document(t, "docs/guides/logins.md"), "9000", port), "```")
+	logins := strings.Split(strings.ReplaceAll(document(t, "docs/guides/certificates-and-acls.md"), "9000", port), "```")
 	usersCA, certified := strings.TrimPrefix(logins[1], "sh"), strings.TrimPrefix(logins[3], "sh")
 	sh.run(0, steps[0]+steps[1]+usersCA)
 	log := sh.serve(strings.TrimSpace(steps[2])+" --tls-client-ca users-ca.pem", "listening")

@@ -29,7 +29,7 @@ func (s *server) commit(group, topic string, offset int64) {
 	require.NoError(s.t, kadm.NewClient(s.kafka()).CommitAllOffsets(s.t.Context(), group, offsets))
 }
 
-// TestTopicDeletedByMistake runs the recipe in docs/guides/undo.md. The last 10 records come after the last mark of the time.
+// TestTopicDeletedByMistake runs the recipe in docs/guides/point-in-time-recovery.md. The last 10 records come after the last mark of the time.
 func TestTopicDeletedByMistake(t *testing.T) {
 	t.Parallel()
 	sh, s := newShell(t), startServer(t, t.TempDir())
@@ -50,7 +50,7 @@ func TestTopicDeletedByMistake(t *testing.T) {
 	s.client("topic delete", "orders", "--yes")
 	require.Regexp(t, `(?s)Not exact: the log ends at .*It lacks global offsets 106 to 11\d, .*"until":{"exact":false,"mark":"[^"]+","undecided":\[106,11\d]}`, restore(between))
 
-	_, recipe, _ := strings.Cut(document(t, "docs/guides/undo.md"), "## A topic was deleted by mistake")
+	_, recipe, _ := strings.Cut(document(t, "docs/guides/point-in-time-recovery.md"), "## A topic was deleted by mistake")
 	recipe = strings.Split(recipe, "```")[1]
 	recipe = strings.NewReplacer("9000", s.port, "9001", fmt.Sprint(harness.FreePorts(t, 1)[0])).Replace(recipe)
 	steps := strings.Split(recipe, "\n$ ")[1:]

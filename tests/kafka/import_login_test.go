@@ -19,7 +19,7 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
-// TestImportWithLogins imports over TLS, as a user with only the rights of docs/guides/import.md. The ACLs that arrive allow no more than before.
+// TestImportWithLogins imports over TLS, as a user with only the rights of docs/guides/migrate-from-kafka.md. The ACLs that arrive allow no more than before.
 func TestImportWithLogins(t *testing.T) {
 	dir := t.TempDir()
 	key, certificate := filepath.Join(dir, "key.pem"), filepath.Join(dir, "certificate.pem")

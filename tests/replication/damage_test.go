@@ -120,7 +120,7 @@ func TestDamageAtStart(t *testing.T) {
 	}
 }
 
-// No log of a majority can be opened. The operator follows "A damaged disk" in docs/guides/failures.md, and loses no record.
+// No log of a majority can be opened. The operator follows "A damaged disk" in docs/guides/disaster-recovery.md, and loses no record.
 func TestMajorityCannotOpenLogs(t *testing.T) {
 	t.Parallel()
 	for _, damaged := range []int{2, 3} {

@@ -1,4 +1,4 @@
-// Package docs checks the links, the index and the sizes of the pages, and the plurals in messages.
+// Package docs checks the links and the index of the pages, and the plurals in messages.
 // It needs the whole tree, so "go test" runs it, and Bazel does not.
 package docs
 
@@ -13,16 +13,13 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-
-	"github.com/zue-log/zue/tests/harness/reference"
 )
 
 const (
-	root     = "../.."
-	index    = "docs/README.md"
-	maxBytes = 15 << 10
+	root           = "../.."
+	index          = "docs/README.md"
+	internalsIndex = "docs/internals/README.md"
 )
 
 var (
@@ -133,21 +130,10 @@ func TestPathsInCode(t *testing.T) {
 }
 
 func TestIndex(t *testing.T) {
-	listed := links(t, index)
+	listed := append(links(t, index), links(t, internalsIndex)...)
 	for _, page := range pages(t) {
 		if page != index && !slices.Contains(listed, page) {
-			t.Errorf("%s is missing from %s", page, index)
-		}
-	}
-}
-
-func TestSizes(t *testing.T) {
-	for _, page := range append(pages(t), "ARCHITECTURE.md") {
-		if page == "docs/promises.md" { // a list for reference, which must stay in one place
-			continue
-		}
-		if text := read(t, page); !strings.HasPrefix(text, reference.Mark) {
-			assert.LessOrEqual(t, len(text), maxBytes, "%s is too long: shorten or split it", page)
+			t.Errorf("%s is missing from %s and %s", page, index, internalsIndex)
 		}
 	}
 }

@@ -1,5 +1,5 @@
 // Package importer copies topics from a Kafka cluster to Zue with their offsets, and then the offsets of groups, and ACLs. It only reads
-// from the source. It saves no state: the ends of the partitions in Zue say where to continue. replication/IMPORT.md has the design.
+// from the source. It saves no state: the ends of the partitions in Zue say where to continue. docs/internals/import.md has the design.
 package importer
 
 import (

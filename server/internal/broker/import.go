@@ -7,7 +7,7 @@ import (
 	"github.com/zue-log/zue/server/internal/fault"
 )
 
-// replication/IMPORT.md describes imports.
+// docs/internals/import.md describes imports.
 
 var (
 	errImporting    = fault.New(fault.Importing, `the topic is being imported: it accepts records after "zue-client import finish"`)

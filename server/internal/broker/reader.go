@@ -28,7 +28,7 @@ const (
 )
 
 // Cursor is a point in the log between two records. It is valid on all nodes, for readers of the same partitions.
-// server/HTTP.md has its invariants.
+// docs/internals/http.md has its invariants.
 type Cursor struct {
 	Global uint64 // offset of the point
 	Sum    uint64 // of the offsets at the point, in the partitions that are not compacted

@@ -18,7 +18,7 @@ import (
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
-// This file and its neighbours with "share" in their names serve share groups. server/QUEUES.md has the steps of a delivery.
+// This file and its neighbours with "share" in their names serve share groups. docs/internals/share-groups.md has the steps of a delivery.
 
 // ShareFetch is a request that acknowledges records of a share group, and locks and reads further ones.
 type ShareFetch struct {

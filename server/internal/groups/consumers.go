@@ -11,7 +11,7 @@ import (
 	"github.com/zue-log/zue/server/internal/fault"
 )
 
-// This file and its neighbours with "consumer" in their names have the consumer protocol (KIP-848). server/CONSUMERS.md has the design.
+// This file and its neighbours with "consumer" in their names have the consumer protocol (KIP-848). docs/internals/consumer-protocol.md has the design.
 
 // The epochs with which a member joins, leaves, and leaves until it has restarted.
 const (

@@ -2,7 +2,7 @@
 // clock or locks: see package statelog. Its errors are kinds of package fault.
 //
 // Package share has the share groups. Each other group has one of two protocols. With the consumer protocol, the machine assigns
-// the partitions: see server/CONSUMERS.md. Such a group can also have classic members: see server/MIXED.md.
+// the partitions: see docs/internals/consumer-protocol.md. Such a group can also have classic members: see docs/internals/mixed-groups.md.
 // With the classic protocol, the members agree on that. The states and timers follow Kafka's GroupMetadataManager:
 //
 //	Empty --join--> Joining --all have joined--> Syncing --the leader has assigned--> Stable

@@ -9,7 +9,7 @@ import (
 	"github.com/zue-log/zue/server/internal/fault"
 )
 
-// This file converts a classic group with members to a consumer group, and back. server/MIXED.md has the design.
+// This file converts a classic group with members to a consumer group, and back. docs/internals/mixed-groups.md has the design.
 
 // maxConverted bounds the memory, in bytes, of a group's members before and after a conversion. Their records are shorter than their
 // memory, so the conversion fits into one entry, together with the change that has caused it.

@@ -10,7 +10,7 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// This file serves the requests of classic members in a consumer group. server/MIXED.md has the design.
+// This file serves the requests of classic members in a consumer group. docs/internals/mixed-groups.md has the design.
 
 const (
 	// maxClassicProtocols bounds the bytes of a classic member's protocols, which are in the record of its profile.

@@ -17,7 +17,7 @@ import (
 //
 //   - The answer follows when all members have joined. The group's leader gets all members.
 //   - A static member that restarts with other topics causes a rebalance. In Kafka, it keeps its old partitions.
-//   - A consumer group responds at once (server/MIXED.md). Unlike in Kafka, the member then needs describe on its topics.
+//   - A consumer group responds at once (docs/internals/mixed-groups.md). Unlike in Kafka, the member then needs describe on its topics.
 func init() {
 	register(requestType{
 		key: kmsg.JoinGroup, min: 0, max: 9, answer: reply(joinGroup),

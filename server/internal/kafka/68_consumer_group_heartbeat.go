@@ -14,8 +14,8 @@ import (
 // ConsumerGroupHeartbeat lets a member join a group, stay in it, or leave it, and gives it its partitions (KIP-848). Right: read on the
 // group, and describe on each topic that it names. A pattern matches the topics that the client may describe.
 //
-//   - A join upgrades a classic group (server/MIXED.md). Unlike in Kafka, that needs describe on the topics of all members.
-//   - The answer repeats the assignment until the member reports it. server/CONSUMERS.md has the other rules.
+//   - A join upgrades a classic group (docs/internals/mixed-groups.md). Unlike in Kafka, that needs describe on the topics of all members.
+//   - The answer repeats the assignment until the member reports it. docs/internals/consumer-protocol.md has the other rules.
 func init() {
 	register(requestType{
 		key: kmsg.ConsumerGroupHeartbeat, min: 0, max: 1, answer: reply(consumerGroupHeartbeat),

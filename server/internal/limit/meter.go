@@ -24,7 +24,7 @@ const (
 )
 
 // Meter pays for the requests of one connection, one request at a time: with memory, with turns on the processors, and with
-// places at gates. server/MEMORY.md has the design. Its errors are faults, or those of BeforeWait. Its methods must not be called
+// places at gates. docs/internals/memory.md has the design. Its errors are faults, or those of BeforeWait. Its methods must not be called
 // concurrently.
 type Meter struct {
 	// BeforeWait is called before each wait. It sends the answers to earlier requests, and frees their buffers. Gone reports

@@ -1,6 +1,6 @@
 // Package limit bounds what the clients of a server can use, so that no user can take everything. A [Quota] bounds state that
 // stays, and refuses at its limit. A [Budget] bounds the memory of requests, and lets them wait. A [Counter] records
-// how often a limit was reached. docs/reference/limits.md lists the limits, and server/MEMORY.md has the design.
+// how often a limit was reached. docs/reference/limits.md lists the limits, and docs/internals/memory.md has the design.
 package limit
 
 import (

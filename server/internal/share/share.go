@@ -1,5 +1,5 @@
 // Package share has the share groups (KIP-932), which make topics work queues. It is a part of the machine of package groups. So it has no
-// goroutines, timers, clock or locks: see package statelog. Its errors are faults. server/QUEUES.md has the design, and FORMAT.md the records.
+// goroutines, timers, clock or locks: see package statelog. Its errors are faults. docs/internals/share-groups.md has the design, and FORMAT.md the records.
 package share
 
 import (

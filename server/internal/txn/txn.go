@@ -2,7 +2,7 @@
 // goroutines, timers, clock or locks: see package statelog. Its errors are kinds of package fault, unless a comment names others.
 //
 // The rules come from Kafka's TransactionCoordinator (KIP-98, KIP-360, KIP-447, KIP-890), without the states in which Kafka writes
-// markers into partitions. replication/TRANSACTIONS.md has the design, and FORMAT.md the records.
+// markers into partitions. docs/internals/transactions.md has the design, and FORMAT.md the records.
 package txn
 
 import (

@@ -110,7 +110,7 @@ func receive(x *session, in *jobsOfGroup) (*struct{}, error) {
 	return nil, nil
 }
 
-// receiptText returns the text of a receipt: see server/HTTP.md.
+// receiptText returns the text of a receipt: see docs/internals/http.md.
 func receiptText(r coordinator.Receipt) string {
 	place := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(nil, r.Partition), r.Offset)
 	return r.Holder + base64.RawURLEncoding.EncodeToString(place)

@@ -165,7 +165,7 @@ func (r *read) seek(backward bool) error {
 	return r.reader.SeekStart()
 }
 
-// appendCursor appends the text of a cursor: see server/HTTP.md.
+// appendCursor appends the text of a cursor: see docs/internals/http.md.
 func appendCursor(dst []byte, c broker.Cursor) []byte {
 	var b [24]byte
 	binary.BigEndian.PutUint64(b[0:], c.Global)

@@ -1,4 +1,4 @@
-// Package web speaks HTTP: the API under /v1, the console, health checks, and metrics for Prometheus. server/HTTP.md has the design.
+// Package web speaks HTTP: the API under /v1, the console, health checks, and metrics for Prometheus. docs/internals/http.md has the design.
 //
 // A web page that a visitor has open elsewhere must not use the server through the visitor's browser. So the server responds
 // only to requests whose Host is an IP address, localhost, or a name in [Options.Hosts]: an attacker's page can make

@@ -38,7 +38,7 @@ func (a *app) importCommand() *cobra.Command {
 		Short: "Move in from Kafka, with the same offsets",
 		Long: `import copies topics from a Kafka cluster. Each record keeps its partition, offset, timestamp, key, value and
 headers, so consumers continue at their records. It only reads from Kafka, and needs an administrator in Zue.
-Each command can be interrupted, and run again. docs/guides/import.md has the steps.`,
+Each command can be interrupted, and run again. docs/guides/migrate-from-kafka.md has the steps.`,
 		Example: `  zue-client import plan --from kafka1:9092
   zue-client import run --from kafka1:9092 --follow
   zue-client import finish --from kafka1:9092`,
