@@ -35,7 +35,7 @@ func TestAtomicProducerAndTailInOrder(t *testing.T) {
 	}
 	require.ErrorIs(t, p.Submit(t.Context(), to(0, "after the error")), ErrNotApplied)
 
-	ends, err := orders.Barrier(t.Context())
+	ends, err := orders.ReadIndex(t.Context())
 	require.NoError(t, err)
 	tail := c.TailInOrder([]Position{{Partition: partitions[0]}, {Partition: partitions[1]}}, TailOptions{To: ends})
 	defer tail.Close()

@@ -67,7 +67,7 @@ func (s *realServer) end() uint64 { return s.member.Status().EndOffset }
 // values returns the values of all records, by offset.
 func (s *realServer) values() []string {
 	c := dialClient(s.t, Options{}, s.address)
-	end, err := c.Barrier(s.t.Context())
+	end, err := c.ReadIndex(s.t.Context())
 	require.NoError(s.t, err)
 	tail := c.Tail(0, TailOptions{})
 	defer tail.Close()
@@ -140,7 +140,7 @@ func TestAllRequests(t *testing.T) {
 	_, err = c.AppendBatch(ctx, Batch{Body: make([]byte, wire.MaxBatchBody+1)})
 	requireOutcome(t, ErrNotApplied, err)
 
-	end, err := c.Barrier(ctx)
+	end, err := c.ReadIndex(ctx)
 	require.NoError(t, err)
 	require.EqualValues(t, 5, end)
 	offset, err = c.OffsetForTime(ctx, time.Now().Add(time.Hour))
@@ -406,11 +406,11 @@ func (c *cutConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// helloBytes and helloAnswerBytes are the sizes of the messages that a client and a real server send before the first
+// helloBytes and helloResponseBytes are the sizes of the messages that a client and a real server send before the first
 // request.
 var (
-	helloBytes       = len(wire.HelloRequest{Client: "zue-go/" + wire.Version}.AppendTo(nil))
-	helloAnswerBytes = len(wire.HelloResponse{Server: "zue-server/" + server.Version}.AppendTo(nil))
+	helloBytes         = len(wire.HelloRequest{Client: "zue-go/" + wire.Version}.AppendTo(nil))
+	helloResponseBytes = len(wire.HelloResponse{Server: "zue-server/" + server.Version}.AppendTo(nil))
 )
 
 // cutter returns a Dial function whose n-th connection breaks after limits(n) bytes, counted from the first request.
@@ -424,7 +424,7 @@ func cutter(limits func(n int) (reads, writes int)) func(context.Context, string
 		}
 		c := &cutConn{Conn: nc}
 		c.reads, c.out = limits(int(n.Add(1)) - 1)
-		c.reads += helloAnswerBytes
+		c.reads += helloResponseBytes
 		c.out += helloBytes
 		return c, nil
 	}

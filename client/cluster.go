@@ -7,17 +7,17 @@ import (
 	"github.com/zue-log/zue/net/api"
 )
 
-// Place describes an entry: see [Client.Chain].
-type Place = api.Chain
+// LogPosition describes an entry: see [Client.HashAt].
+type LogPosition = api.LogHash
 
-// Chain returns the place of the entry that contains a global offset (see [Log]), in the log of the server to which the
+// HashAt returns the place of the entry that contains a global offset (see [Log]), in the log of the server to which the
 // client is connected. Two nodes with equal places were sent the same entries; their disks may still have damaged them,
 // which only a read detects.
 //
 // All errors are [*OpError]s. If the log does not have the offset, the cause is a *wire.Error of code
 // [wire.CodeInvalidOffset].
-func (c *Client) Chain(ctx context.Context, offset uint64) (Place, error) {
-	return callAs(ctx, c, subject{op: OpChain, offset: offset}, api.GetChain, api.GlobalOffset{Offset: offset})
+func (c *Client) HashAt(ctx context.Context, offset uint64) (LogPosition, error) {
+	return callAs(ctx, c, subject{op: OpHash, offset: offset}, api.GetHash, api.GlobalOffset{Offset: offset})
 }
 
 // Transfer asks the leader to transfer leadership to a node, by its number. 0 selects the node with the

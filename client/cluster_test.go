@@ -137,13 +137,13 @@ func TestBarrierThatNeedsTheLeader(t *testing.T) {
 	cluster := wiretest.StartCluster(t, 2)
 	cluster.Nodes[0].Append(nil, nil)
 	cluster.Hook(func(node int, f wire.Frame) *wiretest.Action {
-		if node == 2 && f.Type == wire.TypeBarrierRequest {
+		if node == 2 && f.Type == wire.TypeReadIndexRequest {
 			return wiretest.NotLeader(cluster.Nodes[0].Address())
 		}
 		return nil
 	})
 	c := dialClient(t, quick, cluster.Addresses()[1])
-	end, err := c.Barrier(within(t, time.Minute))
+	end, err := c.ReadIndex(within(t, time.Minute))
 	require.NoError(t, err)
 	require.EqualValues(t, 1, end)
 	require.Equal(t, cluster.Addresses()[1], c.Address())
@@ -331,10 +331,10 @@ func TestClusterRequests(t *testing.T) {
 	require.NoError(t, c.Remove(ctx, 3))
 	require.NoError(t, c.AddNode(ctx, api.NewNode{Node: 4, Address: "127.0.0.1:1"}))
 
-	at, err := c.Chain(ctx, 5)
+	at, err := c.HashAt(ctx, 5)
 	require.NoError(t, err)
-	require.Equal(t, Place{Index: 7, Term: 2, First: 5, Next: 6, Chain: at.Chain}, at, "the log begins with a control entry")
-	_, err = c.Chain(ctx, 10)
+	require.Equal(t, LogPosition{Index: 7, Term: 2, First: 5, Next: 6, ChainHash: at.ChainHash}, at, "the log begins with a control entry")
+	_, err = c.HashAt(ctx, 10)
 	require.ErrorContains(t, err, "get chain at offset 10 from "+cluster.Addresses()[1]+": invalid_offset")
 }
 

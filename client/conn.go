@@ -183,7 +183,7 @@ func (c *conn) submit(ctx context.Context, r *request, w waiter) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	for !c.hasRoom(r.size) {
+	for !c.hasFreeSpace(r.size) {
 		select {
 		case <-c.space:
 		case <-c.down:
@@ -219,9 +219,9 @@ func (c *conn) submit(ctx context.Context, r *request, w waiter) error {
 	return nil
 }
 
-// hasRoom returns whether a request of this size fits into the window. Once true, it stays true while c.submitLock is
+// hasFreeSpace returns whether a request of this size fits into the window. Once true, it stays true while c.submitLock is
 // held.
-func (c *conn) hasRoom(size int) bool {
+func (c *conn) hasFreeSpace(size int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.queue) == 0 {

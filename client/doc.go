@@ -38,7 +38,7 @@
 //
 // Kafka's clients can append in transactions. This client reads only committed records: the offsets of aborted records
 // are missing. While a transaction is open, a partition ends for readers before the transaction's first record, and so
-// does the whole log. [Partition.Barrier] returns this end. Tails and fetches get later records, also this client's
+// does the whole log. [Partition.ReadIndex] returns this end. Tails and fetches get later records, also this client's
 // own, when the transaction ends. [Usage.Withheld] counts the offsets from this end on. At these offsets,
 // [Partition.Read] returns only records that belong to no transaction.
 //
@@ -51,10 +51,10 @@
 // leader by itself, and follows when the leader changes.
 //
 // A follower may get a record a little later than the leader. If the follower lacks a record that this client has
-// appended, or that is below an offset returned by [Partition.Barrier], the client reads it from the leader.
+// appended, or that is below an offset returned by [Partition.ReadIndex], the client reads it from the leader.
 //
 // [Client.Status] describes the cluster, [Client.Transfer], [Client.Remove] and [Client.AddNode] change it, and
-// [Client.Chain] compares the logs of its nodes.
+// [Client.HashAt] compares the logs of its nodes.
 //
 // # Retries
 //

@@ -60,12 +60,12 @@ const (
 	OpOffsetForTime Op = "find offset for time"
 	// OpStatus gets the status of a server.
 	OpStatus Op = "get status"
-	// OpBarrier gets the current end offset.
-	OpBarrier Op = "get end offset"
+	// OpReadIndex gets the current end offset.
+	OpReadIndex Op = "get end offset"
 	// OpProducerID gets an id for an idempotent producer.
 	OpProducerID Op = "get producer id"
-	// OpChain gets the place of an entry.
-	OpChain Op = "get chain at"
+	// OpHash gets the place of an entry.
+	OpHash Op = "get chain at"
 	// OpTransfer transfers leadership.
 	OpTransfer Op = "transfer leadership"
 	// OpRemove removes a node from the cluster.
@@ -103,7 +103,7 @@ type OpError struct {
 	Op Op
 	// Address is the server's address.
 	Address string
-	// Offset is the requested offset, for OpRead, OpFetch, OpChain and OpTrim only.
+	// Offset is the requested offset, for OpRead, OpFetch, OpHash and OpTrim only.
 	Offset uint64
 	// Partition is the partition that the request concerns, such as "orders/2". It is "" for partition 0 of the topic
 	// "default", and for requests that do not concern a single partition.
@@ -121,7 +121,7 @@ type OpError struct {
 type subject struct {
 	op        Op
 	partition *Partition // nil: the request concerns no partition, or several
-	offset    uint64     // for OpRead, OpFetch, OpChain and OpTrim
+	offset    uint64     // for OpRead, OpFetch, OpHash and OpTrim
 }
 
 // newOpError returns the error of a request. outcome is used for appends only.
@@ -148,7 +148,7 @@ func namedLeader(err error) string {
 func (e *OpError) Error() string {
 	text := string(e.Op)
 	switch e.Op {
-	case OpRead, OpFetch, OpChain, OpTrim:
+	case OpRead, OpFetch, OpHash, OpTrim:
 		text += fmt.Sprintf(" offset %d", e.Offset)
 	}
 	if e.Partition != "" {
@@ -171,7 +171,7 @@ func preposition(op Op) string {
 	switch op {
 	case OpDial, OpAppend:
 		return " to "
-	case OpRead, OpFetch, OpOffsetForTime, OpStatus, OpBarrier, OpProducerID, OpChain, OpTopics, OpUsers, OpBackup:
+	case OpRead, OpFetch, OpOffsetForTime, OpStatus, OpReadIndex, OpProducerID, OpHash, OpTopics, OpUsers, OpBackup:
 		return " from "
 	}
 	return " via "

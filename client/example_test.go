@@ -46,7 +46,7 @@ func ExamplePartition_AppendBatchAt() {
 	}
 	defer c.Close()
 
-	end, err := c.Barrier(ctx)
+	end, err := c.ReadIndex(ctx)
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -25,17 +25,17 @@ func fetched(partitions ...wire.FetchedPartition) *wiretest.Action {
 // If batches have correct checksums, but impossible offsets, a tail neither skips nor repeats records.
 func TestTailOfForgedBatches(t *testing.T) {
 	t.Parallel()
-	for name, answers := range map[string]map[uint64][]byte{
+	for name, responses := range map[string]map[uint64][]byte{
 		"a batch beyond the end": {0: append(framedBatches(t, 0, 5), framedBatches(t, 200, 205)...)},
 		"a repeated batch":       {0: framedBatches(t, 0, 5), 5: framedBatches(t, 0, 5)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := wiretest.Start(t, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
 				m, err := wire.Parse[wire.FetchRequest](f.Payload)
-				if err != nil || answers[m.Partitions[0].Offset] == nil {
+				if err != nil || responses[m.Partitions[0].Offset] == nil {
 					return &wiretest.Action{Ignore: true}
 				}
-				return fetched(wire.FetchedPartition{End: 100, Data: answers[m.Partitions[0].Offset]})
+				return fetched(wire.FetchedPartition{End: 100, Data: responses[m.Partitions[0].Offset]})
 			}})
 			tail := dialClient(t, Options{}, s.Address()).Tail(0, TailOptions{})
 			defer tail.Close()

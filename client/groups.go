@@ -63,7 +63,7 @@ func (c *Client) GroupSettings(ctx context.Context, group string) (Settings, err
 	all, err := Call(ctx, c, api.DescribeGroupSettings, api.GroupName{Group: group})
 	own := Settings{}
 	for _, s := range all.Settings {
-		if s.Own {
+		if s.Overridden {
 			own[s.Name] = s.Value
 		}
 	}

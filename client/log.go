@@ -9,12 +9,12 @@ import (
 // offsets, which number all records of the log. It is safe for concurrent use. [Client.Log] returns it.
 type Log struct{ all Partition }
 
-// Log returns the whole log, for programs that read all topics. [Client.Chain] and [Client.Status] use global offsets,
+// Log returns the whole log, for programs that read all topics. [Client.HashAt] and [Client.Status] use global offsets,
 // too.
 func (c *Client) Log() *Log { return &c.log }
 
-// Barrier is like [Partition.Barrier], for the global end offset.
-func (l *Log) Barrier(ctx context.Context) (uint64, error) { return l.all.Barrier(ctx) }
+// ReadIndex is like [Partition.ReadIndex], for the global end offset.
+func (l *Log) ReadIndex(ctx context.Context) (uint64, error) { return l.all.ReadIndex(ctx) }
 
 // OffsetForTime is like [Partition.OffsetForTime], but returns a global offset.
 func (l *Log) OffsetForTime(ctx context.Context, t time.Time) (uint64, error) {

@@ -111,7 +111,7 @@ func parseOffset(payload []byte) (uint64, error) {
 
 // Read reads the record at an offset. It does not return the timestamp and the headers; [Partition.Fetch] does. The
 // caller owns the record's slices. The context limits all attempts together. If the client's server is a follower that
-// lacks a record which was appended through this Partition, or which is below an offset that [Partition.Barrier] has
+// lacks a record which was appended through this Partition, or which is below an offset that [Partition.ReadIndex] has
 // returned, the client reads it from the leader.
 //
 // All errors are [*OpError]s. If the offset is beyond the end of the partition, or before its first record, the cause
@@ -172,22 +172,22 @@ func (p *Partition) Trim(ctx context.Context, before uint64) (first uint64, err 
 	s := subject{op: OpTrim, partition: p, offset: before}
 	trim := api.Trim{TopicName: api.TopicName{Topic: p.topic}, Partition: int32(p.index), Before: before, Number: &p.number}
 	trimmed, err := callAs(ctx, p.client, s, api.TrimPartition, trim)
-	return trimmed.Start, err
+	return trimmed.LogStartOffset, err
 }
 
-// Barrier returns the current end offset of the partition: it is above every record that was acknowledged to any client
+// ReadIndex returns the current end offset of the partition: it is above every record that was acknowledged to any client
 // before the call. A follower asks the leader for it, and answers when it has all these records itself. While a
 // transaction is open, the end is the offset of its first record. All errors are [*OpError]s.
-func (p *Partition) Barrier(ctx context.Context) (uint64, error) {
-	m, err := ask(ctx, p.client.main, p.barrierRequest(), wire.Parse[wire.BarrierResponse])
+func (p *Partition) ReadIndex(ctx context.Context) (uint64, error) {
+	m, err := ask(ctx, p.client.main, p.readIndexRequest(), wire.Parse[wire.ReadIndexResponse])
 	if err == nil {
 		p.learnEnd(m.End)
 	}
 	return m.End, err
 }
 
-func (p *Partition) barrierRequest() *request {
-	return newRequest(subject{op: OpBarrier, partition: p}, wire.BarrierRequest{Partition: p.number}, wire.TypeBarrierResponse)
+func (p *Partition) readIndexRequest() *request {
+	return newRequest(subject{op: OpReadIndex, partition: p}, wire.ReadIndexRequest{Partition: p.number}, wire.TypeReadIndexResponse)
 }
 
 // ask is like do, but tries again if the server does not know the partition: it may be a lagging follower, and learns
@@ -202,6 +202,6 @@ func ask[T any](ctx context.Context, l *link, r *request, parse func([]byte) (T,
 
 // catchUp waits until the server knows all topics that exist now.
 func (l *link) catchUp(ctx context.Context) error {
-	_, err := do(ctx, l, l.client.Log().all.barrierRequest(), wire.Parse[wire.BarrierResponse])
+	_, err := do(ctx, l, l.client.Log().all.readIndexRequest(), wire.Parse[wire.ReadIndexResponse])
 	return err
 }

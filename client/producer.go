@@ -215,7 +215,7 @@ func (p *Producer) enqueue(ctx context.Context, rec *Record, size int, single bo
 		if p.open != nil {
 			p.closeBatch() // otherwise the lingering batch would delay this record
 		}
-		if err := p.waitForRoom(ctx, size); err != nil {
+		if err := p.waitForFreeSpace(ctx, size); err != nil {
 			return err
 		}
 	}
@@ -245,8 +245,8 @@ func (p *Producer) enqueue(ctx context.Context, rec *Record, size int, single bo
 // its batch.
 func (p *Producer) roomFor(size int) int64 { return int64(min(size, p.opts.MaxBuffered)) }
 
-// waitForRoom takes room, after the Sends that already wait. p.mu is held, but released while waiting.
-func (p *Producer) waitForRoom(ctx context.Context, size int) error {
+// waitForFreeSpace takes room, after the Sends that already wait. p.mu is held, but released while waiting.
+func (p *Producer) waitForFreeSpace(ctx context.Context, size int) error {
 	p.mu.Unlock()
 	defer p.mu.Lock()
 	waiting, cancel := context.WithCancel(ctx)

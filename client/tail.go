@@ -21,7 +21,7 @@ type TailOptions struct {
 	// Wait is how long one request waits at the end of the log; 0 means 10 s. It is limited to half of
 	// Options.StallTimeout.
 	Wait time.Duration
-	// To has the offset for each partition at which the tail ends, such as the current end offset: [Topic.Barrier].
+	// To has the offset for each partition at which the tail ends, such as the current end offset: [Topic.ReadIndex].
 	// When all records before these offsets were read, Next returns false, and Err nil. nil: the tail waits for new
 	// records.
 	To []uint64

@@ -194,7 +194,7 @@ func TestTailDetectsChangedBytes(t *testing.T) {
 		}
 		c := dialClient(t, Options{Dial: func(ctx context.Context, address string) (net.Conn, error) {
 			nc, err := (&net.Dialer{}).DialContext(ctx, "tcp", address)
-			return &flipConn{nc, at + helloAnswerBytes}, err
+			return &flipConn{nc, at + helloResponseBytes}, err
 		}}, s.address)
 		tail := c.Tail(0, TailOptions{})
 		next := 0

@@ -170,9 +170,9 @@ func (t *Topic) Settings(ctx context.Context) ([]api.Setting, error) {
 	return found.Settings, err
 }
 
-// Barrier returns the current end offset of each partition, like [Partition.Barrier]. To read only new records, pass it
+// ReadIndex returns the current end offset of each partition, like [Partition.ReadIndex]. To read only new records, pass it
 // to [Topic.Tail].
-func (t *Topic) Barrier(ctx context.Context) ([]uint64, error) {
+func (t *Topic) ReadIndex(ctx context.Context) ([]uint64, error) {
 	if err := t.client.main.catchUp(ctx); err != nil {
 		return nil, err
 	}

@@ -102,7 +102,7 @@ func TestTrimOnARealServer(t *testing.T) {
 	s.start()
 	settings, err := topic.Settings(ctx)
 	require.NoError(t, err)
-	require.Contains(t, settings, api.Setting{Name: "cleanup.policy", Value: "compact", Own: true})
+	require.Contains(t, settings, api.Setting{Name: "cleanup.policy", Value: "compact", Overridden: true})
 	usage, err := topic.Usage(ctx)
 	require.NoError(t, err)
 	require.Equal(t, []uint64{60, 100}, []uint64{usage[0].First, usage[0].End})
@@ -111,7 +111,7 @@ func TestTrimOnARealServer(t *testing.T) {
 // checkTopic reads the records of a topic in all ways. The default topic has 40 test records.
 func checkTopic(t *testing.T, topic *Topic, want []string) {
 	c, ctx := topic.client, within(t, time.Minute)
-	ends, err := topic.Barrier(ctx)
+	ends, err := topic.ReadIndex(ctx)
 	require.NoError(t, err)
 	require.EqualValues(t, len(want), ends[0]+ends[1]+ends[2])
 	for _, o := range []TailOptions{{}, {MaxBytes: 300}} {

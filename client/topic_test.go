@@ -87,10 +87,10 @@ func TestTopic(t *testing.T) {
 	f, err := p.Fetch(ctx, 1, FetchOptions{})
 	require.NoError(t, err)
 	require.EqualValues(t, 3, f.Next())
-	end, err := p.Barrier(ctx)
+	end, err := p.ReadIndex(ctx)
 	require.NoError(t, err)
 	require.EqualValues(t, 3, end)
-	ends, err := topic.Barrier(ctx)
+	ends, err := topic.ReadIndex(ctx)
 	require.NoError(t, err)
 	require.Equal(t, []uint64{0, 0, 0, 3}, ends)
 	usage, err := topic.Usage(ctx)
@@ -244,11 +244,11 @@ func TestErrorsOfTopics(t *testing.T) {
 	require.ErrorIs(t, err, ErrUnknownTopic)
 	_, err = p.Fetch(ctx, 0, FetchOptions{Wait: time.Second})
 	require.ErrorIs(t, err, ErrUnknownTopic)
-	_, err = p.Barrier(ctx)
+	_, err = p.ReadIndex(ctx)
 	require.ErrorIs(t, err, ErrUnknownTopic)
 	_, err = topic.Usage(ctx)
 	require.ErrorIs(t, err, ErrUnknownTopic)
-	_, err = topic.Barrier(ctx)
+	_, err = topic.ReadIndex(ctx)
 	require.ErrorIs(t, err, ErrUnknownTopic)
 }
 
@@ -262,7 +262,7 @@ func TestTopicAtALaggingFollower(t *testing.T) {
 	lags.Store(true)
 	hook := func(node int, f wire.Frame) *wiretest.Action {
 		switch {
-		case f.Type == wire.TypeBarrierRequest:
+		case f.Type == wire.TypeReadIndexRequest:
 			lags.Store(false)
 		case wiretest.Calls(f, api.LookUpTopics) && lags.Load():
 			return wiretest.Result(api.FoundTopics{Topics: []api.Topic{{Name: "new"}}})
@@ -498,7 +498,7 @@ func TestTailEnds(t *testing.T) {
 		add(0, fmt.Sprint(i), nil)
 		add(1, key, nil)
 	}
-	ends, err := topic.Barrier(t.Context())
+	ends, err := topic.ReadIndex(t.Context())
 	require.NoError(t, err)
 	harness.Eventually(t, "the compaction of key x", func() error {
 		add(1, "x", make([]byte, storage.MinSegmentBytes)) // only full segments are compacted
@@ -557,7 +557,7 @@ func TestSettingsAndTrim(t *testing.T) {
 	require.NoError(t, err)
 	settings, err := topic.Settings(ctx)
 	require.NoError(t, err)
-	require.Subset(t, settings, []api.Setting{{Name: "retention.ms", Value: "-1"}, {Name: "cleanup.policy", Value: "compact", Own: true}})
+	require.Subset(t, settings, []api.Setting{{Name: "retention.ms", Value: "-1"}, {Name: "cleanup.policy", Value: "compact", Overridden: true}})
 	err = c.AlterTopics(ctx, Settings{"x": "1"}, "a", "lost")
 	require.ErrorContains(t, err, `change topic "a": unknown setting "x"`)
 	require.ErrorIs(t, c.AlterTopics(ctx, week, "a", "lost"), ErrUnknownTopic)
@@ -617,7 +617,7 @@ func TestTailOfTheWholeLog(t *testing.T) {
 	defer tail.Close()
 	require.Equal(t, want, collect(t, tail, len(want)))
 	require.EqualValues(t, len(want)-1, tail.GlobalOffset())
-	end, err := c.Log().Barrier(t.Context())
+	end, err := c.Log().ReadIndex(t.Context())
 	require.NoError(t, err)
 	require.EqualValues(t, len(want), end)
 

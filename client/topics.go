@@ -224,7 +224,7 @@ func (c *Client) acceptRepeated(ctx context.Context, changes []api.TopicChange, 
 			change := &changes[exist[k]]
 			sameImport := t.Source == change.Source && t.Importing == change.Import
 			if sameImport && len(t.Partitions) == int(change.Partitions) && !slices.ContainsFunc(change.Settings, func(s api.SettingChange) bool {
-				return s.Value != "" && !slices.Contains(t.Settings, api.Setting{Name: s.Name, Value: strings.ReplaceAll(s.Value, " ", ""), Own: true})
+				return s.Value != "" && !slices.Contains(t.Settings, api.Setting{Name: s.Name, Value: strings.ReplaceAll(s.Value, " ", ""), Overridden: true})
 			}) {
 				errs[exist[k]] = nil
 			}

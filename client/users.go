@@ -39,12 +39,12 @@ func (c *Client) DeleteUser(ctx context.Context, name string) error {
 
 // Grant gives a user a right, also on open connections. [Client.AddUser] lists the errors.
 func (c *Client) Grant(ctx context.Context, name string, g api.Grant) error {
-	return apply(ctx, c, OpChangeUser, api.GrantRight, api.UserGrant{User: name, Grant: g})
+	return apply(ctx, c, OpChangeUser, api.GrantPermission, api.UserGrant{User: name, Grant: g})
 }
 
 // Revoke removes a grant with exactly this right and pattern, also if it is an ACL. [Client.AddUser] lists the errors.
 func (c *Client) Revoke(ctx context.Context, name string, g api.Grant) error {
-	return apply(ctx, c, OpChangeUser, api.RevokeRight, api.UserGrant{User: name, Grant: g})
+	return apply(ctx, c, OpChangeUser, api.RevokePermission, api.UserGrant{User: name, Grant: g})
 }
 
 // TokenOptions describe a new token. The zero value is a token without a label that never expires.

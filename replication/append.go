@@ -165,11 +165,11 @@ func (n *Node) report(a *core.Append, now time.Time) {
 }
 
 // answer calls the callbacks of appends and barriers.
-func answer(appends []*core.Append, barriers []*core.Barrier) {
+func answer(appends []*core.Append, readIndexRequests []*core.ReadIndex) {
 	for _, a := range appends {
 		gather.Answer(a)
 	}
-	for _, b := range barriers {
-		b.Tag.(func(*core.Barrier))(b)
+	for _, b := range readIndexRequests {
+		b.Tag.(func(*core.ReadIndex))(b)
 	}
 }

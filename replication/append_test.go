@@ -84,17 +84,17 @@ func TestStalledRecordsAreWritten(t *testing.T) {
 			}
 			return nil
 		})
-		answers := make(chan error, 3)
+		responses := make(chan error, 3)
 		for _, value := range []string{"a", "b", "c"} {
-			n.AppendRecords(0, []storage.Record{{Value: []byte(value)}}, gather.NextAtOnce, func(_ uint64, _ core.NodeID, err error) { answers <- err })
+			n.AppendRecords(0, []storage.Record{{Value: []byte(value)}}, gather.NextAtOnce, func(_ uint64, _ core.NodeID, err error) { responses <- err })
 			<-time.After(20 * time.Minute) // longer than TimeoutTicks
 			synctest.Wait()
 		}
 		close(stalled)
 		for range 3 {
-			require.NoError(t, <-answers)
+			require.NoError(t, <-responses)
 		}
-		_, err := n.Barrier(t.Context())
+		_, err := n.ReadIndex(t.Context())
 		require.NoError(t, err)
 		synctest.Wait()
 		for offset, want := range []string{"a", "b", "c"} {
@@ -125,7 +125,7 @@ func TestAppendRecordsAt(t *testing.T) {
 		done.Wait()
 		return errs
 	}
-	_, err := led.Barrier(t.Context())
+	_, err := led.ReadIndex(t.Context())
 	require.NoError(t, err)
 	errs := appendAt(led.Term(), 0, 1, 3, 4, 2)
 	for i, want := range []error{nil, nil, storage.ErrNotAtEnd, storage.ErrNotAtEnd, nil} {

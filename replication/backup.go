@@ -17,8 +17,8 @@ import (
 const (
 	// parallelUploads is the number of pieces that the leader uploads at a time.
 	parallelUploads = 4
-	// minPieceBytes bounds the number of requests if segments are small.
-	minPieceBytes = 1 << 20
+	// minArchivedSegmentBytes bounds the number of requests if segments are small.
+	minArchivedSegmentBytes = 1 << 20
 	// uploadPause is the time between two writes of a paced upload. It is shorter than most appends take.
 	uploadPause = 2 * time.Millisecond
 	// tierInterval is the longest time between two looks for records that should move to the bucket.
@@ -49,8 +49,8 @@ func (n *Node) startBackup(ctx context.Context) {
 	start := time.Now()
 	n.uploader = upload.New(upload.Options{
 		Config: n.opts.Backup, Log: n.log, Unsynced: n.opts.Core.Unsynced, Node: uploadNode{n}, Parallel: parallelUploads, Logger: n.opts.Logger,
-		PieceBytes: int(min(max(n.opts.Core.SegmentBytes, minPieceBytes), upload.MaxPieceBytes)), // a small disk cannot hold back more
-		Now:        func() time.Duration { return time.Since(start) },
+		ArchivedSegmentBytes: int(min(max(n.opts.Core.SegmentBytes, minArchivedSegmentBytes), upload.MaxArchivedSegmentBytes)), // a small disk cannot hold back more
+		Now:                  func() time.Duration { return time.Since(start) },
 		Tier: upload.TierOptions{
 			Leaving: n.cleaner.Leaving, MinWait: n.opts.MinBound, Pace: n.newUploadPace(),
 			DiskBytes: func() int64 { _, size := n.opts.Free(); return size },

@@ -27,8 +27,8 @@ const (
 	diskChecks = 8
 	// fullInterval is the longest time between two runs of the cleaner while the disk has no room for records.
 	fullInterval = time.Second
-	// maxRoomWait is the longest time that a write waits for the cleaner. One run can take hours, and the cluster may need the write.
-	maxRoomWait = 30 * time.Second
+	// maxFreeSpaceWait is the longest time that a write waits for the cleaner. One run can take hours, and the cluster may need the write.
+	maxFreeSpaceWait = 30 * time.Second
 	// entryOverhead is an upper bound for the bytes that an entry takes in a segment in addition to its body.
 	entryOverhead = 128
 )
@@ -73,7 +73,7 @@ func (n *Node) clean(ctx context.Context) error {
 func (n *Node) reportCleaned(ctx context.Context) (core.Expiry, error) {
 	return call(ctx, n, func(c *core.Core) (core.Expiry, error) {
 		needs, room := n.cleaner.Needs(), n.checkDisk()
-		return c.Clean(core.Cleaned{Progress: n.cleaner.Progress(), Needs: core.Needs{Room: room, Wanted: needs.Wanted, Wake: needs.Wake}}), nil
+		return c.Clean(core.Cleaned{Progress: n.cleaner.Progress(), Needs: core.Needs{FreeSpace: room, Wanted: needs.Wanted, Wake: needs.Wake}}), nil
 	})
 }
 
@@ -125,10 +125,10 @@ func (n *Node) RetentionDisputed() bool { return n.Term() != 0 && n.retentionDis
 //
 // A node of a cluster fails if a write finds no room, and a cluster without a majority cannot remove records. So the node
 // must notice a full disk before appends have used up the reserve, however fast they are.
-func (n *Node) checkDisk() core.Room {
+func (n *Node) checkDisk() core.FreeSpace {
 	room, bytes := n.room()
 	n.nextDiskCheck = n.limiter.appended.Load() + bytes/diskChecks
-	n.core.SetRoom(room)
+	n.core.SetFreeSpace(room)
 	return room
 }
 
@@ -136,14 +136,14 @@ func (n *Node) checkDisk() core.Room {
 //
 // The log allocates whole segments in advance, and other programs may fill the disk. So reserved topics may also use what the log
 // has allocated, except for a quarter of a segment, which is for the entries that remove records.
-func (n *Node) room() (room core.Room, bytes int64) {
+func (n *Node) room() (room core.FreeSpace, bytes int64) {
 	segment := n.opts.Core.SegmentBytes
 	free, reserve := n.Reserve()
 	switch {
 	case free >= reserve:
-		return core.RoomForAll, segment
+		return core.SpaceForAll, segment
 	case free >= reserve/2:
-		return core.RoomForReserved, segment
+		return core.SpaceForReserved, segment
 	}
 	m := n.log.Metrics()
 	allocated := m.UnusedBytes
@@ -152,16 +152,16 @@ func (n *Node) room() (room core.Room, bytes int64) {
 	}
 	segment = min(segment, m.FileBytes) // the first segments are smaller
 	if allocated > segment/4 {
-		return core.RoomForReserved, segment
+		return core.SpaceForReserved, segment
 	}
-	return core.RoomForNone, segment
+	return core.SpaceForNone, segment
 }
 
 // entryBytes returns an upper bound for the bytes that the entries of a write take in the log.
 func entryBytes(w *core.Write) int64 { return int64(w.Bytes() + len(w.Entries())*entryOverhead) }
 
-// needsRoom reports whether a write may start a segment. It is false on a single server, which survives a failed write.
-func (n *Node) needsRoom(w *core.Write) bool {
+// needsFreeSpace reports whether a write may start a segment. It is false on a single server, which survives a failed write.
+func (n *Node) needsFreeSpace(w *core.Write) bool {
 	return !w.MayFail() && entryBytes(w) > n.log.Metrics().UnusedBytes
 }
 
@@ -197,18 +197,18 @@ func (n *Node) wantedFree(w *core.Write, free, reserve int64) int64 {
 	return 0
 }
 
-// awaitRoom waits until the disk has wantedFree bytes for a write. It gives up after two runs of the cleaner, after maxRoomWait, or
+// awaitFreeSpace waits until the disk has wantedFree bytes for a write. It gives up after two runs of the cleaner, after maxFreeSpaceWait, or
 // when the node stops. Earlier writes must be finished: they take space, and their entries say which records the cleaner may remove.
 //
 // The leader accepts appends as soon as a quorum has room. Without the wait, a node that cleans later than the quorum would fail.
-func (n *Node) awaitRoom(ctx context.Context, w *core.Write) {
+func (n *Node) awaitFreeSpace(ctx context.Context, w *core.Write) {
 	free, reserve := n.Reserve()
 	wanted := n.wantedFree(w, free, reserve)
 	if free >= wanted {
 		return
 	}
 	n.opts.Logger.Warn("the disk is full, so a write waits for the cleaner", "node", n.opts.Core.Self, "free_bytes", free)
-	ctx, cancel := context.WithTimeout(ctx, maxRoomWait)
+	ctx, cancel := context.WithTimeout(ctx, maxFreeSpaceWait)
 	defer cancel()
 	ticks := time.NewTicker(n.opts.Tick)
 	defer ticks.Stop()

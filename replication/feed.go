@@ -70,7 +70,7 @@ func (f *feed) send(ctx context.Context, m *core.Message) {
 		return
 	}
 	// Wait before loading, so that entries are sent soon after they were verified.
-	if m.CatchUp() && n.limiter.wait(ctx) != nil || !f.waitForRoom(ctx) {
+	if m.CatchUp() && n.limiter.wait(ctx) != nil || !f.waitForFreeSpace(ctx) {
 		return
 	}
 	loaded, release, err := m.Load(n.log)
@@ -96,8 +96,8 @@ func (f *feed) send(ctx context.Context, m *core.Message) {
 	})
 }
 
-// waitForRoom waits until unsent is small enough. It returns false if ctx has ended.
-func (f *feed) waitForRoom(ctx context.Context) bool {
+// waitForFreeSpace waits until unsent is small enough. It returns false if ctx has ended.
+func (f *feed) waitForFreeSpace(ctx context.Context) bool {
 	for f.unsent.Load() > maxUnsent {
 		select {
 		case <-f.sent:

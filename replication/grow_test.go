@@ -77,7 +77,7 @@ func TestServerGrowsUnderLoad(t *testing.T) {
 	change(func() error { return one.Remove(t.Context(), 2, 3) }, 1, 1)
 	close(stop)
 	clients.Wait()
-	end, err := one.Barrier(t.Context())
+	end, err := one.ReadIndex(t.Context())
 	require.NoError(t, err)
 	require.Equal(t, appended.Load(), end)
 	s, err := one.Status(t.Context())

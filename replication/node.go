@@ -281,7 +281,7 @@ func (n *Node) run(endTasks func()) {
 		}
 		stopped := n.stopped
 		<-n.coreLock
-		answer(out.Appends, out.Barriers)
+		answer(out.Appends, out.ReadIndexRequests)
 		if stopped {
 			return
 		}
@@ -315,7 +315,7 @@ func (n *Node) runCore() {
 		}
 		stopped := n.stopped
 		<-n.coreLock
-		answer(out.Appends, out.Barriers)
+		answer(out.Appends, out.ReadIndexRequests)
 		if stopped {
 			break // run must return
 		}
@@ -397,7 +397,7 @@ func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 		}
 		next := c.Ready()
 		next.Appends = append(out.Appends, next.Appends...)
-		next.Barriers = append(out.Barriers, next.Barriers...)
+		next.ReadIndexRequests = append(out.ReadIndexRequests, next.ReadIndexRequests...)
 		next.Repairs = append(out.Repairs, next.Repairs...)
 		next.Outcomes = append(out.Outcomes, next.Outcomes...)
 		next.Replaced = cmp.Or(out.Replaced, next.Replaced) // a solo node sets it at most once, when it starts
@@ -558,7 +558,7 @@ func (n *Node) rejectRemaining(c *core.Core, reason error) {
 		n.propose(c)
 		out := c.Ready()
 		n.countCompleted(out.Appends)
-		answer(out.Appends, out.Barriers)
+		answer(out.Appends, out.ReadIndexRequests)
 		select {
 		case do := <-n.inputs:
 			do(c)
@@ -691,21 +691,21 @@ func (n *Node) Partitions() partition.Reader {
 	return partition.Reader{Log: n.log, Catalog: n.catalog, Cache: n.cache}
 }
 
-// Barrier returns an up-to-date end offset: all records that were acknowledged to any client before the call are below
+// ReadIndex returns an up-to-date end offset: all records that were acknowledged to any client before the call are below
 // it. The error is the context's, ErrStopped, or one of the core's, such as core.ErrNoLeader.
-func (n *Node) Barrier(ctx context.Context) (uint64, error) {
-	return n.barrier(ctx, (*core.Core).Barrier)
+func (n *Node) ReadIndex(ctx context.Context) (uint64, error) {
+	return n.readIndex(ctx, (*core.Core).ReadIndex)
 }
 
-// Drain is like [Node.Barrier], but on the leader it also waits for the entries of appends that have timed out: see [core.Core.Drain].
+// Drain is like [Node.ReadIndex], but on the leader it also waits for the entries of appends that have timed out: see [core.Core.Drain].
 func (n *Node) Drain(ctx context.Context) error {
-	_, err := n.barrier(ctx, (*core.Core).Drain)
+	_, err := n.readIndex(ctx, (*core.Core).Drain)
 	return err
 }
 
-func (n *Node) barrier(ctx context.Context, start func(*core.Core, *core.Barrier)) (uint64, error) {
+func (n *Node) readIndex(ctx context.Context, start func(*core.Core, *core.ReadIndex)) (uint64, error) {
 	answer := make(chan result[uint64], 1)
-	b := &core.Barrier{Tag: func(b *core.Barrier) { answer <- result[uint64]{b.End, b.Err} }}
+	b := &core.ReadIndex{Tag: func(b *core.ReadIndex) { answer <- result[uint64]{b.End, b.Err} }}
 	return await(ctx, n, answer, func(c *core.Core) { start(c, b) })
 }
 

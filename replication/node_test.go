@@ -201,7 +201,7 @@ func TestClusterKeepsAcknowledgedRecords(t *testing.T) {
 	}
 	led := leader(t, members)
 	appendSome(led, "first")
-	end, err := led.Barrier(t.Context())
+	end, err := led.ReadIndex(t.Context())
 	require.NoError(t, err)
 	require.EqualValues(t, 800, end)
 
@@ -209,7 +209,7 @@ func TestClusterKeepsAcknowledgedRecords(t *testing.T) {
 	a := newAppend(nil)
 	require.ErrorIs(t, follower.Append(t.Context(), a), core.ErrNotLeader)
 	require.Equal(t, led.id, a.Leader)
-	end, err = follower.Barrier(t.Context())
+	end, err = follower.ReadIndex(t.Context())
 	require.NoError(t, err)
 	require.EqualValues(t, 800, end)
 
@@ -239,21 +239,21 @@ func TestStopCompletesPendingAppends(t *testing.T) {
 			m.stop()
 		}
 	}
-	answers := make(chan error, 10)
+	responses := make(chan error, 10)
 	node := led.Node // stop sets led.Node to nil
 	for range 10 {
 		go func() {
-			answers <- node.Append(context.Background(), newAppend(nil))
+			responses <- node.Append(context.Background(), newAppend(nil))
 		}()
 	}
 	led.stop()
 	for range 10 {
-		err := <-answers
+		err := <-responses
 		require.True(t, errors.Is(err, core.ErrStopped) || errors.Is(err, core.ErrNotLeader) || errors.Is(err, core.ErrInsufficientISR) || errors.Is(err, core.ErrQuorumFailed), "%v", err)
 	}
 	require.ErrorIs(t, node.Err(), ErrStopped)
-	node.AppendRecords(0, []storage.Record{{}}, gather.NextUnknown, func(_ uint64, _ core.NodeID, err error) { answers <- err })
-	require.ErrorIs(t, <-answers, core.ErrNotLeader)
+	node.AppendRecords(0, []storage.Record{{}}, gather.NextUnknown, func(_ uint64, _ core.NodeID, err error) { responses <- err })
+	require.ErrorIs(t, <-responses, core.ErrNotLeader)
 	_, err := node.Status(t.Context())
 	require.ErrorIs(t, err, ErrStopped)
 	_, err = Start(Options{})
@@ -330,14 +330,14 @@ func TestCanceledCalls(t *testing.T) {
 func TestLongRecordsExceedOneEntry(t *testing.T) {
 	n := startSolo(t)
 	release := n.holdCore()
-	answers := make(chan error, 3)
+	responses := make(chan error, 3)
 	for _, size := range []int{3 << 20, 9 << 20, 11 << 20} {
-		n.AppendRecords(0, []storage.Record{{Value: make([]byte, size)}}, gather.NextUnknown, func(_ uint64, _ core.NodeID, err error) { answers <- err })
+		n.AppendRecords(0, []storage.Record{{Value: make([]byte, size)}}, gather.NextUnknown, func(_ uint64, _ core.NodeID, err error) { responses <- err })
 	}
 	release()
 	refused := 0
 	for range 3 {
-		if err := <-answers; err != nil {
+		if err := <-responses; err != nil {
 			require.ErrorIs(t, err, storage.ErrTooLarge)
 			refused++
 		}
@@ -371,11 +371,11 @@ func TestNodeRunsWhileDiskStalls(t *testing.T) {
 		return syscall.EIO
 	})
 	// Batches of one producer are in separate writes, unless the previous one is done.
-	answers := make(chan error, 4000)
+	responses := make(chan error, 4000)
 	for range 4 {
 		release := led.holdCore()
 		for range 1000 {
-			led.AppendAsync(next(), func(a *core.Append) { answers <- a.Err })
+			led.AppendAsync(next(), func(a *core.Append) { responses <- a.Err })
 		}
 		release()
 	}
@@ -391,7 +391,7 @@ func TestNodeRunsWhileDiskStalls(t *testing.T) {
 	}
 	require.ErrorIs(t, led.Err(), syscall.EIO)
 	for range 4000 {
-		require.Error(t, <-answers)
+		require.Error(t, <-responses)
 	}
 }
 
@@ -484,17 +484,17 @@ func TestLeastMemory(t *testing.T) {
 	require.NoError(t, n.Append(t.Context(), core.NewControl(catalog.IssueProducerID())))
 
 	release := n.holdCore()
-	var answers []chan error
+	var responses []chan error
 	for _, size := range []int{MaxInFlightBytes(MinMemoryBytes) - 1000, batch.MaxRecordBytes, 1} {
 		answer := make(chan error, 1)
-		answers = append(answers, answer)
+		responses = append(responses, answer)
 		n.AppendRecords(0, []storage.Record{{Value: make([]byte, size)}}, gather.NextUnknown, func(_ uint64, _ core.NodeID, err error) { answer <- err })
 	}
 	n.enterTerm(0) // seals the last entry, so that the core gets all three in one round
 	release()
-	require.NoError(t, <-answers[0])
-	require.NoError(t, <-answers[1])
-	require.ErrorIs(t, <-answers[2], core.ErrOverloaded)
+	require.NoError(t, <-responses[0])
+	require.NoError(t, <-responses[1])
+	require.ErrorIs(t, <-responses[2], core.ErrOverloaded)
 }
 
 // The steps of an abandoned repair, a state transfer and a new repair can overlap. They must block neither the core nor Stop.

@@ -75,8 +75,8 @@ func (n *Node) write(ctx context.Context) {
 	var next *core.Write // must not begin yet
 	writes := w.writes
 	for writes != nil || next != nil || len(begun) > 0 {
-		if next != nil && len(begun) == 0 && failed == nil && n.needsRoom(next) {
-			n.awaitRoom(ctx, next)
+		if next != nil && len(begun) == 0 && failed == nil && n.needsFreeSpace(next) {
+			n.awaitFreeSpace(ctx, next)
 		}
 		if next != nil && len(begun) == 0 && len(writes) == 0 { // no later write is waiting
 			w.done <- writeResult{next, try(next, next.Do)}
@@ -84,7 +84,7 @@ func (n *Node) write(ctx context.Context) {
 			n.runCore()
 			continue
 		}
-		if next != nil && (len(begun) == 0 || !next.Exclusive() && !n.needsRoom(next)) {
+		if next != nil && (len(begun) == 0 || !next.Exclusive() && !n.needsFreeSpace(next)) {
 			_ = try(next, next.Begin) // Finish returns the error again
 			begun, next = append(begun, next), nil
 		}

@@ -82,7 +82,7 @@ func TestAPIReadsInOrder(t *testing.T) {
 		require.Equal(t, want[:at], first.values())
 		last := nodes[at%3].page(fmt.Sprint(backward, "&limit=", len(want)-at+1))
 		require.Equal(t, reversed(want[at-1:]), last.values())
-		for cursor, at := range map[string]int{first.Cursor: at, last.Cursor: at - 1, first.Began: 0, last.Began: len(want)} {
+		for cursor, at := range map[string]int{first.Cursor: at, last.Cursor: at - 1, first.StartCursor: 0, last.StartCursor: len(want)} {
 			got := pages(nodes, rng, forward, cursor)
 			require.Equal(t, want[at:], append([]string{}, got...))
 			got = pages(nodes, rng, backward, cursor)
@@ -92,7 +92,7 @@ func TestAPIReadsInOrder(t *testing.T) {
 	matching := slices.DeleteFunc(slices.Clone(want), func(v string) bool { return !strings.HasPrefix(v, "Round 5") })
 	require.Equal(t, matching, nodes[0].page(forward+"&search=rOUND+5").values())
 	require.Equal(t, reversed(matching), nodes[0].page(backward+"&search=rOUND+5").values())
-	require.Equal(t, nodes[0].page("/v1/topics/a/records?since=1970-01-01T00:01:00Z&order=newest&limit=1").Began, nodes[1].page("/v1/topics/a/records?since=1970-01-01T00:01:00Z").Began)
+	require.Equal(t, nodes[0].page("/v1/topics/a/records?since=1970-01-01T00:01:00Z&order=newest&limit=1").StartCursor, nodes[1].page("/v1/topics/a/records?since=1970-01-01T00:01:00Z").StartCursor)
 	require.Regexp(t, `^Round (59|6\d) 0$`, nodes[1].page("/v1/topics/a/records?since=1970-01-01T00:01:00Z").Records[0].Value)
 }
 
@@ -283,7 +283,7 @@ func TestAPIStreamReconnects(t *testing.T) {
 		id = s.id
 		require.NoError(t, s.Close())
 	}
-	want := pages([]*httpAPI{a}, rng, path, a.page(path).Began)
+	want := pages([]*httpAPI{a}, rng, path, a.page(path).StartCursor)
 	require.Greater(t, len(got), writers*each)
 	require.Equal(t, want[:len(got)], got)
 }

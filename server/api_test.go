@@ -96,9 +96,9 @@ type apiRecord struct {
 }
 
 type apiPage struct {
-	Records            []apiRecord
-	Cursor, Began      string
-	Scanned, Remaining int
+	Records             []apiRecord
+	Cursor, StartCursor string
+	Scanned, Remaining  int
 }
 
 func (a *httpAPI) page(path string) apiPage {
@@ -345,7 +345,7 @@ func TestAPIRights(t *testing.T) {
 	offsets := kadm.Offsets{}
 	offsets.AddOffset("mine", 0, 0, -1)
 	offsets.AddOffset("theirs", 0, 0, -1)
-	require.NoError(t, c.root.Grant(t.Context(), "root", api.Grant{Right: api.RightRead, Pattern: "group:secret"}))
+	require.NoError(t, c.root.Grant(t.Context(), "root", api.Grant{Permission: api.PermissionRead, Pattern: "group:secret"}))
 	for _, group := range []string{"g", "secret"} {
 		require.NoError(t, kadm.NewClient(c.kafka("root")).CommitAllOffsets(t.Context(), group, offsets))
 	}
@@ -416,7 +416,7 @@ func TestAPIStreamEndsWithItsLogin(t *testing.T) {
 	byPassword.want(t, `"first"`)
 	bearer.want(http.StatusUnauthorized, "GET /v1/users", "")
 
-	require.NoError(t, c.root.Revoke(ctx, "reader", api.Grant{Right: api.RightRead, Pattern: "mi*"}))
+	require.NoError(t, c.root.Revoke(ctx, "reader", api.Grant{Permission: api.PermissionRead, Pattern: "mi*"}))
 	a.as("writer").put("mine", 0, "second")
 	byPassword.want(t, `"status":403`)
 	_, err = byPassword.next()
@@ -472,7 +472,7 @@ func TestAPIListsTopics(t *testing.T) {
 	require.NoError(t, connect(t, addr, client.Options{}).CreateTopics(t.Context(), 1, names...))
 	a := newAPI(t, addr)
 	a.want(http.StatusNoContent, "PATCH /v1/topics/T-2500", `{"partitions":3,"settings":{"retention.ms":"12345"}}`)
-	require.Contains(t, a.want(http.StatusOK, "GET /v1/topics/T-2500", ""), `{"name":"retention.ms","value":"12345","default":"-1","own":true}`)
+	require.Contains(t, a.want(http.StatusOK, "GET /v1/topics/T-2500", ""), `{"name":"retention.ms","value":"12345","default":"-1","overridden":true}`)
 	a.put("T-0007", 0, strings.Repeat("v", 1000))
 	a.put("T-4000", 0, "v")
 	a.put("T-4000", 0, "v")
@@ -565,10 +565,10 @@ func TestHTTPFraming(t *testing.T) {
 		c := dial(t, addr)
 		_, err := io.WriteString(c, requests)
 		require.NoError(t, err)
-		answers, err := io.ReadAll(c)
+		responses, err := io.ReadAll(c)
 		require.NoError(t, err)
 		var got []int
-		for in := bufio.NewReader(bytes.NewReader(answers)); len(got) <= len(want); {
+		for in := bufio.NewReader(bytes.NewReader(responses)); len(got) <= len(want); {
 			r, err := http.ReadResponse(in, nil)
 			if err != nil {
 				break

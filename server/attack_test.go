@@ -31,7 +31,7 @@ import (
 // A thief repeats a change on several connections, so that one is always waiting behind the administrator's.
 func TestThiefCannotUndoLockout(t *testing.T) {
 	t.Parallel()
-	c, all := startSecure(t, 3, false), api.Grant{Right: api.RightAdmin, Pattern: "*"}
+	c, all := startSecure(t, 3, false), api.Grant{Permission: api.PermissionAdmin, Pattern: "*"}
 	race := func(n *testNode, victim string, repeated, lockout message) {
 		change := func(conn net.Conn, m message) error {
 			_, err := wire.Exchange(conn, m.AppendTo(nil), wire.TypeCallResponse)
@@ -64,14 +64,14 @@ func TestThiefCannotUndoLockout(t *testing.T) {
 	for _, n := range []*testNode{c.led, c.followers(c.led)[0]} {
 		race(n, "reader", password(passwordOf("reader")), password("not stolen"))
 		require.NoError(t, wire.Login(dial(t, c.led.addr), "reader", "not stolen"))
-		race(n, "writer", callOf(api.GrantRight, api.UserGrant{User: "writer", Grant: all}), callOf(api.RevokeRight, api.UserGrant{User: "writer", Grant: all}))
+		race(n, "writer", callOf(api.GrantPermission, api.UserGrant{User: "writer", Grant: all}), callOf(api.RevokePermission, api.UserGrant{User: "writer", Grant: all}))
 		requireCode(t, wire.CodeUnknownUser, c.root.Revoke(t.Context(), "writer", all))
 	}
 }
 
 func TestGuestsGetFewAnswers(t *testing.T) {
 	t.Parallel()
-	c := startSecure(t, 1, false, func(s *broker.Options) { s.Limits.Timeouts.Guest = time.Hour })
+	c := startSecure(t, 1, false, func(s *broker.Options) { s.Limits.Timeouts.Unauthenticated = time.Hour })
 	for _, request := range [][]byte{
 		wire.HelloRequest{Version: 1}.AppendTo(nil),
 		kmsg.NewRequestFormatter().AppendRequest(nil, &kmsg.ApiVersionsRequest{}, 1),
@@ -138,6 +138,6 @@ func TestUsersSurviveCleaning(t *testing.T) {
 		}
 		n.start()
 		c.eventually("a login", func() error { return wire.Login(dial(t, n.addr), "reader", passwordOf("reader")) })
-		require.ErrorContains(t, wire.Login(dial(t, n.addr), "gone", passwordOf("gone")), conn.ErrLogin.Message)
+		require.ErrorContains(t, wire.Login(dial(t, n.addr), "gone", passwordOf("gone")), conn.ErrAuth.Message)
 	}
 }

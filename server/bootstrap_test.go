@@ -130,7 +130,7 @@ func TestWipedNodeOfGrownClusterServesNobody(t *testing.T) {
 			secret := writeFile(t, filepath.Join(t.TempDir(), "secret"), testSecret)
 			c.changeOptions(func(o *MemberOptions) { o.SecretFile = secret })
 			if test.tls {
-				ca := newAuthority(t)
+				ca := newCA(t)
 				files := ca.files(t.TempDir(), ca.issue(true, time.Hour))
 				c.changeOptions(func(o *MemberOptions) { o.TLS = files })
 			}
@@ -150,7 +150,7 @@ func TestWipedNodeOfGrownClusterServesNobody(t *testing.T) {
 			c.changeOptions(func(o *MemberOptions) { o.SecretFile = secret })
 			lost.rejoin()
 			c.whole(end)
-			require.True(t, lost.instance().users.LoginRequired())
+			require.True(t, lost.instance().users.AuthRequired())
 		})
 	}
 }
@@ -292,7 +292,7 @@ func TestWipedMajoritySaysWhatToDo(t *testing.T) {
 func TestBucketOfEarlierClusterPreventsBootstrap(t *testing.T) {
 	t.Parallel()
 	b := bucket.Dir{Path: t.TempDir()}
-	require.NoError(t, repository.WriteHead(t.Context(), b, 7, storage.Place{}))
+	require.NoError(t, repository.WriteHead(t.Context(), b, 7, storage.Position{}))
 	c := startCluster(t, 3, func(o *MemberOptions) { o.Backup.Bucket = b })
 	requireRefusal := func() {
 		for _, n := range c.nodes {

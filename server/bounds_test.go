@@ -86,8 +86,8 @@ func TestStopAnswersLargeRequest(t *testing.T) {
 	t.Parallel()
 	m := startSingle(t, harness.Listen(t).(*net.TCPListener), t.TempDir(), storage.Options{})
 	p := newPeer(t, m.Addr().String())
-	p.send(wire.BarrierRequest{})
-	require.Equal(t, wire.TypeBarrierResponse, p.frame().Type) // the session has started
+	p.send(wire.ReadIndexRequest{})
+	require.Equal(t, wire.TypeReadIndexResponse, p.frame().Type) // the session has started
 	p.send(fetchOne{MaxBytes: 1 << 20, MinBytes: 1, WaitMillis: 20_000})
 	_, err := p.c.Write(large(200_000))
 	require.NoError(t, err)

@@ -171,7 +171,7 @@ func (in *instance) describeBucket(st *api.Status) {
 	st.Erasure.BackupHolds = st.Erasure.BackupHolds || up.HoldsRemoved
 	st.Bucket = &api.BucketStatus{
 		Location: o.Bucket.String(), IntervalSeconds: o.Interval.Seconds(), KeepSeconds: o.Keep.Seconds(), SentBytes: up.Sent, Failures: up.Failures,
-		Uploading: up.Leading, LagSeconds: up.Lag.Seconds(), EndOffset: up.Confirmed.Offset, NeedsBase: up.NeedsBase, HoldsCleaning: up.HoldsCleaning,
+		Uploading: up.Leading, LagSeconds: up.Lag.Seconds(), EndOffset: up.Confirmed.Offset, NeedsBaseBackup: up.NeedsBaseBackup, HoldsCleaning: up.HoldsCleaning,
 		Refused: up.Refused, StoredBytes: up.Stored, Problem: textOf(up.Err), Damage: textOf(up.Damage),
 		ScrubbedBytes: up.Scrubbed, Differs: up.BucketsDiffer(), LogDamaged: storage.DamageIn(up.Err) != nil,
 	}
@@ -189,8 +189,8 @@ func (in *instance) describeBucket(st *api.Status) {
 	if up.Leading && !up.Tier.Listed && len(o.Former) > 0 { // an operator must not take the former bucket for unneeded
 		st.Bucket.Tier.Copying = st.Bucket.Tier.Objects
 	}
-	if !up.OldestBase.IsZero() {
-		st.Bucket.OldestBase, st.Bucket.NewestBase = up.OldestBase.UnixMilli(), up.NewestBase.UnixMilli()
+	if !up.OldestBaseBackup.IsZero() {
+		st.Bucket.OldestBaseBackup, st.Bucket.NewestBaseBackup = up.OldestBaseBackup.UnixMilli(), up.NewestBaseBackup.UnixMilli()
 	}
 }
 

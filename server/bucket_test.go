@@ -35,9 +35,9 @@ func TestNewServerRefusesBucketWithBackupsOfClient(t *testing.T) {
 	require.NoError(t, err)
 	defer snap.Release()
 	b := bucket.Dir{Path: t.TempDir()}
-	contents, err := repository.Survey(t.Context(), b, repository.Transfer{})
+	contents, err := repository.List(t.Context(), b, repository.Transfer{})
 	require.NoError(t, err)
-	_, _, err = contents.WriteBase(t.Context(), repository.Source{Files: snap.Files(), ReadAt: snap.ReadAt}, repository.BaseOptions{Time: time.Now()})
+	_, _, err = contents.WriteBaseBackup(t.Context(), repository.Source{Files: snap.Files(), ReadAt: snap.ReadAt}, repository.BaseBackupOptions{Time: time.Now()})
 	require.NoError(t, err)
 
 	err = startWithBucket(t, b)

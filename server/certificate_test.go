@@ -16,15 +16,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/internal/authority"
+	"github.com/zue-log/zue/internal/pki"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 )
 
 // certified returns the configuration of a client that shows a certificate, whichever authorities the server names.
-func (c *secureCluster) certified(by testAuthority, r authority.Request) *tls.Config {
+func (c *secureCluster) certified(by testCA, r pki.Request) *tls.Config {
 	r.Expires = time.Now().Add(time.Hour)
-	p, err := authority.Issue(by.Pair, r)
+	p, err := pki.Issue(by.Pair, r)
 	require.NoError(c.t, err)
 	pair, err := tls.X509KeyPair(p.Cert, p.Key)
 	require.NoError(c.t, err)
@@ -34,8 +34,8 @@ func (c *secureCluster) certified(by testAuthority, r authority.Request) *tls.Co
 	return config
 }
 
-func named(name string, organization ...string) authority.Request {
-	return authority.Request{Subject: pkix.Name{CommonName: name, Organization: organization}}
+func named(name string, organization ...string) pki.Request {
+	return pki.Request{Subject: pkix.Name{CommonName: name, Organization: organization}}
 }
 
 func TestLoginByCertificate(t *testing.T) {
@@ -55,7 +55,7 @@ func TestLoginByCertificate(t *testing.T) {
 		return users[0].Name, nil
 	}
 	for _, g := range [][2]string{{"CN=till,O=Shop", "theirs"}, {"CN=reader,O=Shop", "theirs"}, {api.Everyone, "default"}} {
-		require.NoError(t, c.root.Grant(ctx, g[0], api.Grant{Right: api.RightRead, Pattern: g[1], ACL: true}))
+		require.NoError(t, c.root.Grant(ctx, g[0], api.Grant{Permission: api.PermissionRead, Pattern: g[1], ACL: true}))
 	}
 	reader, shop := c.certified(c.usersCA, named("reader", "Other")), c.certified(c.usersCA, named("till", "Shop"))
 	for want, o := range map[string]client.Options{
@@ -79,7 +79,7 @@ func TestLoginByCertificate(t *testing.T) {
 	node := named("root")
 	node.Node = true
 	twoUsers, key := named("reader", "Shop"), named(withKey(t, c.led.dir, nil).User)
-	for _, r := range []authority.Request{node, named("stranger"), named("*"), named("CN=till,O=Shop"), twoUsers, key} {
+	for _, r := range []pki.Request{node, named("stranger"), named("*"), named("CN=till,O=Shop"), twoUsers, key} {
 		config := c.certified(c.usersCA, r)
 		_, err := whoami(client.Options{TLS: config})
 		requireCode(t, wire.CodeUnauthenticated, err)
@@ -101,7 +101,7 @@ func TestLoginByCertificate(t *testing.T) {
 func TestUserAuthorityMakesNoNodes(t *testing.T) {
 	t.Parallel()
 	c := startSecure(t, 1, true)
-	p := peerOn(t, tls.Client(dial(t, c.led.addr), c.certified(c.usersCA, authority.Request{Node: true})))
+	p := peerOn(t, tls.Client(dial(t, c.led.addr), c.certified(c.usersCA, pki.Request{Node: true})))
 	p.send(peerHelloTo(1))
 	require.Contains(t, p.refused(wire.CodeUnauthenticated), "URI:zue:node")
 }

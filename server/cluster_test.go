@@ -232,13 +232,13 @@ func (p *peer) value(offset uint64) string {
 	return string(m.Value)
 }
 
-// barrier returns the end offset of a barrier response.
-func (p *peer) barrier() uint64 {
+// readIndex returns the end offset of a barrier response.
+func (p *peer) readIndex() uint64 {
 	p.t.Helper()
-	p.send(wire.BarrierRequest{})
+	p.send(wire.ReadIndexRequest{})
 	f := p.frame()
-	require.Equal(p.t, wire.TypeBarrierResponse, f.Type, "%q", f.Payload)
-	m, err := wire.Parse[wire.BarrierResponse](f.Payload)
+	require.Equal(p.t, wire.TypeReadIndexResponse, f.Type, "%q", f.Payload)
+	m, err := wire.Parse[wire.ReadIndexResponse](f.Payload)
 	require.NoError(p.t, err)
 	return m.End
 }
@@ -264,7 +264,7 @@ func TestCluster(t *testing.T) {
 
 	for _, n := range c.nodes {
 		q := n.dial()
-		require.EqualValues(t, 4, q.barrier(), "a barrier waits until this node has the records")
+		require.EqualValues(t, 4, q.readIndex(), "a barrier waits until this node has the records")
 		for i, want := range []string{"a", "b", "c", "d"} {
 			require.Equal(t, want, q.value(uint64(i)))
 		}
@@ -641,16 +641,16 @@ func TestManage(t *testing.T) {
 	p.append("a")
 	p.append("b")
 	c.whole(2)
-	var chains []api.Chain
+	var chains []api.LogHash
 	for _, n := range c.nodes {
 		q := n.dial()
-		q.send(callOf(api.GetChain, api.GlobalOffset{Offset: 1}))
-		m, err := api.GetChain.Result(q.frame().Payload)
+		q.send(callOf(api.GetHash, api.GlobalOffset{Offset: 1}))
+		m, err := api.GetHash.Result(q.frame().Payload)
 		require.NoError(t, err)
 		require.EqualValues(t, 1, m.First)
 		require.EqualValues(t, 2, m.Next)
 		chains = append(chains, m)
-		q.send(callOf(api.GetChain, api.GlobalOffset{Offset: 2}))
+		q.send(callOf(api.GetHash, api.GlobalOffset{Offset: 2}))
 		q.refused(wire.CodeInvalidOffset)
 		if n != led {
 			q.send(callOf(api.Transfer, api.NodeID{Node: uint16(n.id)}))

@@ -81,9 +81,9 @@ func TestHeartbeatOfAClosedConnection(t *testing.T) {
 	sendKafka(t, late, idleFetch(time.Minute)) // the server reads the heartbeat only when it has noticed the end
 	sendKafka(t, late, &a.ConsumerGroupHeartbeatRequest)
 	require.NoError(t, late.CloseWrite())
-	answers, err := io.ReadAll(late)
+	responses, err := io.ReadAll(late)
 	require.NoError(t, err)
-	require.Contains(t, string(answers), "closed the connection")
+	require.Contains(t, string(responses), "closed the connection")
 	require.Equal(t, []int{0, 1, 1}, []int{b.beat(t, c), a.beat(t, c), b.beat(t, c)})
 }
 

@@ -135,8 +135,8 @@ func createEmptyLog(dir, part string, id core.Identity) error {
 	if err = errors.Join(err, log.Close()); err != nil {
 		return err
 	}
-	if _, err := os.Stat(filepath.Join(dir, LoginRequiredFile)); err != nil {
+	if _, err := os.Stat(filepath.Join(dir, AuthRequiredFile)); err != nil {
 		return nil
 	}
-	return rebuild.CreateMarker(vfs.OS{}, filepath.Join(part, LoginRequiredFile)) // so that both logs have the file
+	return rebuild.CreateMarker(vfs.OS{}, filepath.Join(part, AuthRequiredFile)) // so that both logs have the file
 }

@@ -13,8 +13,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/internal/authority"
 	"github.com/zue-log/zue/internal/health"
+	"github.com/zue-log/zue/internal/pki"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/storage/bucket"
@@ -31,11 +31,11 @@ func TestDoctorReportsExpiringCertificates(t *testing.T) {
 			}
 			return soon.AddDate(1, 0, 0)
 		}
-		ca, err := authority.New(expiry("ca.pem"))
+		ca, err := pki.NewCA(expiry("ca.pem"))
 		require.NoError(t, err)
-		clientCA, err := authority.New(expiry("client-ca.pem"))
+		clientCA, err := pki.NewCA(expiry("client-ca.pem"))
 		require.NoError(t, err)
-		own, err := authority.Issue(ca, authority.Request{Node: true, Expires: expiry("cert.pem")})
+		own, err := pki.Issue(ca, pki.Request{Node: true, Expires: expiry("cert.pem")})
 		require.NoError(t, err)
 		dir := t.TempDir()
 		file := func(name string, contents []byte) string {
@@ -61,8 +61,8 @@ func TestDoctorReportsExpiringCertificates(t *testing.T) {
 
 func TestDoctorDoesNotAskToStartAnOverloadedNode(t *testing.T) {
 	n := health.Node{ID: 2, Err: &wire.Error{Code: wire.CodeOverloaded, Message: "this server has its maximum of 10 connections"}}
-	require.Contains(t, n.NoAnswer(), "maximum of 10 connections")
-	require.NotContains(t, n.NoAnswer(), "start it")
+	require.Contains(t, n.NoResponse(), "maximum of 10 connections")
+	require.NotContains(t, n.NoResponse(), "start it")
 }
 
 // failingBucket refuses uploads while down is set.

@@ -23,7 +23,7 @@ func TestFetchMixesRights(t *testing.T) {
 	for topic := range system.Topics("") {
 		ids[topic.Name] = system.TopicID(topic)
 	}
-	require.NoError(t, c.root.Grant(ctx, "reader", api.Grant{Right: api.RightWrite, Pattern: "theirs"})) // it may describe the topic
+	require.NoError(t, c.root.Grant(ctx, "reader", api.Grant{Permission: api.PermissionWrite, Pattern: "theirs"})) // it may describe the topic
 	reader := c.login(c.led, "").c
 	askKafka[*kmsg.SASLHandshakeResponse](t, reader, &kmsg.SASLHandshakeRequest{Mechanism: "PLAIN"})
 	askKafka[*kmsg.SASLAuthenticateResponse](t, reader, &kmsg.SASLAuthenticateRequest{SASLAuthBytes: []byte("\x00reader\x00" + passwordOf("reader"))})
@@ -66,7 +66,7 @@ func TestFetchMixesRights(t *testing.T) {
 		check(version, mixed...)
 
 		// The reader loses a right while its fetch waits. The record that ends the wait must stay secret.
-		grant, done := api.Grant{Right: api.RightRead, Pattern: "default"}, make(chan error, 1)
+		grant, done := api.Grant{Permission: api.PermissionRead, Pattern: "default"}, make(chan error, 1)
 		require.NoError(t, c.root.Grant(ctx, "reader", grant))
 		time.AfterFunc(100*time.Millisecond, func() {
 			revoked := c.root.Revoke(ctx, "reader", grant)

@@ -15,7 +15,7 @@ import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -48,7 +48,7 @@ func TestStrangerCannotForward(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, wire.CodeUnknown, refusal.Code)
 	require.Contains(t, refusal.Message, "not in the cluster")
-	require.False(t, n.Status().Security.LoginRequired)
+	require.False(t, n.Status().Security.AuthRequired)
 }
 
 // Without a secret, a host can pose as a node of the cluster. So the leader itself refuses users then.
@@ -116,11 +116,11 @@ func TestLeaderChecksPermissionsOfForwardedRequests(t *testing.T) {
 		t.Cleanup(meter.Close)
 		c.eventually("permissions on the follower", func() error {
 			caller = follower.broker.As(&id, meter)
-			return caller.CheckTopic(api.RightDelete, "orders")
+			return caller.CheckTopic(api.PermissionDelete, "orders")
 		})
 		return caller
 	}
-	admin, grant := connect(t, led.addr, withKey(t, led.dir, nil)), api.Grant{Right: api.RightAdmin, Pattern: "orders"}
+	admin, grant := connect(t, led.addr, withKey(t, led.dir, nil)), api.Grant{Permission: api.PermissionAdmin, Pattern: "orders"}
 	require.NoError(t, admin.CreateTopics(ctx, 1, "orders"))
 	orders, _ := led.current.node.Catalog().Lookup("orders")
 	callers := map[string]broker.Caller{"anonymous": caller(auth.Identity{})}
@@ -135,7 +135,7 @@ func TestLeaderChecksPermissionsOfForwardedRequests(t *testing.T) {
 	require.NoError(t, admin.Revoke(ctx, "revoked", grant))
 
 	body := batch.Append(nil, []batch.Record{{Value: []byte("v")}}, 1)
-	for name, want := range map[string]error{"anonymous": fault.Unauthenticated, "deleted": fault.Unauthenticated, "revoked": fault.TopicForbidden} {
+	for name, want := range map[string]error{"anonymous": errcode.Unauthenticated, "deleted": errcode.Unauthenticated, "revoked": errcode.TopicForbidden} {
 		stale := callers[name]
 		err := stale.AppendAndWait([]broker.Batch{{To: broker.Numbered(orders.Partitions[0]), Body: body, Checksum: batch.Checksum(body)}})
 		require.ErrorIs(t, err, want, "append of the %s user", name)

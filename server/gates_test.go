@@ -22,7 +22,7 @@ import (
 
 // occupy takes all places of an owner for scans and changes, until the end of the test.
 func (s *instance) occupy(t *testing.T, owner string) {
-	for gate, places := range map[*limit.Gate]int{s.broker.Limits.Scans: limit.MaxScans, s.broker.Limits.Changes: limit.MaxChanges} {
+	for gate, places := range map[*limit.Semaphore]int{s.broker.Limits.Scans: limit.MaxScans, s.broker.Limits.Changes: limit.MaxChanges} {
 		for range places {
 			leave, err := gate.Enter(t.Context(), owner)
 			require.NoError(t, err)
@@ -35,7 +35,7 @@ func (s *instance) occupy(t *testing.T, owner string) {
 func TestSlowRequestsOfOneUser(t *testing.T) {
 	t.Parallel()
 	c := startSecure(t, 1, false, func(s *broker.Options) { s.Limits.Timeouts.Frame = 500 * time.Millisecond })
-	require.NoError(t, c.root.Grant(t.Context(), "writer", api.Grant{Right: api.RightAdmin, Pattern: "mi*"}))
+	require.NoError(t, c.root.Grant(t.Context(), "writer", api.Grant{Permission: api.PermissionAdmin, Pattern: "mi*"}))
 	c.led.current.occupy(t, "writer")
 	busy, other := c.login(c.led, "writer"), c.login(c.led, "root")
 	for _, m := range []message{
@@ -81,7 +81,7 @@ func TestScrapesOfOneUser(t *testing.T) {
 	var blocked atomic.Bool
 	resume := make(chan struct{})
 	c := startSecure(t, 1, false, func(s *broker.Options) {
-		s.Limits.Timeouts.Guest = time.Hour // all logins wait for each other
+		s.Limits.Timeouts.Unauthenticated = time.Hour // all logins wait for each other
 		describe := s.Describe
 		s.Describe = func(st *api.Status) {
 			if blocked.Load() {
@@ -116,7 +116,7 @@ func TestScrapesOfOneUser(t *testing.T) {
 func TestPartitionRate(t *testing.T) {
 	t.Parallel()
 	c := startSecure(t, 1, false, func(s *broker.Options) { s.Limits.Created = limit.NewRate(1, 15_000) })
-	require.NoError(t, c.root.Grant(t.Context(), "writer", api.Grant{Right: api.RightAdmin, Pattern: "mi*"}))
+	require.NoError(t, c.root.Grant(t.Context(), "writer", api.Grant{Permission: api.PermissionAdmin, Pattern: "mi*"}))
 	writer := connect(t, c.led.addr, c.as("writer"))
 	for range 2 {
 		require.NoError(t, writer.CreateTopics(t.Context(), 10_000, "mill"))

@@ -140,8 +140,8 @@ func TestAddServerOfAnotherCluster(t *testing.T) {
 	first.add(stranger)
 	c.eventually("an explanation", func() error {
 		for _, n := range first.Status().Cluster.Nodes {
-			if n.Node == 2 && n.Trouble != "" {
-				require.Contains(t, n.Trouble, "--join 2")
+			if n.Node == 2 && n.LastError != "" {
+				require.Contains(t, n.LastError, "--join 2")
 				return nil
 			}
 		}

@@ -52,7 +52,7 @@ func TestHTTP(t *testing.T) {
 	require.Contains(t, body, "zue_appended_records_total 3\n")
 	require.Contains(t, body, "zue_sent_records_total 0\n")
 	require.Contains(t, body, "zue_append_memory_bytes 0\n")
-	require.Contains(t, body, `zue_http_answers_total{code="200"} 1`+"\n")
+	require.Contains(t, body, `zue_http_responses_total{code="200"} 1`+"\n")
 	reader := newPeer(t, addr)
 	reader.send(fetchOne{MaxBytes: 1 << 20})
 	require.Equal(t, wire.TypeFetchResponse, reader.frame().Type)

@@ -53,7 +53,7 @@ func withBody(p *client.Partition, offset uint64, body []byte) wire.ImportBatch 
 
 func requireEnd(t *testing.T, p *client.Partition, want uint64) {
 	t.Helper()
-	end, err := p.Barrier(t.Context())
+	end, err := p.ReadIndex(t.Context())
 	require.NoError(t, err)
 	require.Equal(t, want, end)
 }
@@ -61,7 +61,7 @@ func requireEnd(t *testing.T, p *client.Partition, want uint64) {
 func TestOnlyAdministratorsImport(t *testing.T) {
 	t.Parallel()
 	c, ctx := startSecure(t, 1, false), t.Context()
-	require.NoError(t, c.root.Grant(ctx, "writer", api.Grant{Right: api.RightAdmin, Pattern: "mi*"}))
+	require.NoError(t, c.root.Grant(ctx, "writer", api.Grant{Permission: api.PermissionAdmin, Pattern: "mi*"}))
 	owner := connect(t, c.led.addr, c.as("writer"))
 	p := beginImport(t, c.root, "migrated", nil)
 	b := sparse.Batch(p.Number(), 0, 5)
@@ -104,7 +104,7 @@ func TestSizeAfterTrim(t *testing.T) {
 	first, second := sparse.Batch(p.Number(), 0, 0, 1), sparse.Batch(p.Number(), 2, 10, 11)
 	require.NoError(t, c.Import(t.Context(), first, second))
 	caller := s.broker.System()
-	inventory, err := caller.Inventory(api.RightDescribe)
+	inventory, err := caller.Inventory(api.PermissionDescribe)
 	require.NoError(t, err)
 	topic, _ := inventory.Topic("orders")
 	for _, step := range []struct{ before, bytes int }{
@@ -215,7 +215,7 @@ func TestDeadLettersWaitForTheImport(t *testing.T) {
 	require.NoError(t, configureGroup(t, k, "errors.deadletterqueue.topic.name=dead", "errors.deadletterqueue.copy.record.enable=true"))
 	a.put("jobs", 0, "job")
 	a.settle(http.StatusOK, "reject", "", a.receive("jobs", 1, "0s")...)
-	require.Equal(t, map[string]int{"g": 1}, s.groups.UnwrittenLetters())
+	require.Equal(t, map[string]int{"g": 1}, s.groups.UnwrittenDeadLetters())
 	require.NoError(t, c.Import(t.Context(), sparse.Batch(p.Number(), 0, 4)))
 	require.NoError(t, finishImport(t, c, p))
 	require.Equal(t, []string{"job"}, a.page("/v1/topics/dead/records?offset=5&wait=60").values())
@@ -329,7 +329,7 @@ func TestReadersSkipImportedGaps(t *testing.T) {
 		}
 	})
 	t.Run("native", func(t *testing.T) {
-		logEnd, err := c.Log().Barrier(ctx)
+		logEnd, err := c.Log().ReadIndex(ctx)
 		require.NoError(t, err)
 		to := client.TailOptions{To: []uint64{end}}
 		for name, tail := range map[string]*client.Tail{
@@ -376,7 +376,7 @@ func TestReadersSkipImportedGaps(t *testing.T) {
 		require.Equal(t, want[1:], a.page(fmt.Sprint("/v1/topics/orders/records?offset=", offsets[0]+1)).values())
 		require.Equal(t, want[:1], a.page(fmt.Sprint("/v1/topics/orders/records?order=newest&offset=", offsets[1])).values())
 		require.Empty(t, a.page(fmt.Sprint("/v1/topics/orders/records?offset=", last+1)).values())
-		began := a.page("/v1/records?topics=default,orders&limit=1").Began
+		began := a.page("/v1/records?topics=default,orders&limit=1").StartCursor
 		require.Equal(t, want, pages([]*httpAPI{a}, rand.New(rand.NewPCG(1, 1)), "/v1/records?topics=default,orders", began))
 	})
 	t.Run("Kafka's share group", func(t *testing.T) {
@@ -423,7 +423,7 @@ func TestImportDropsProducers(t *testing.T) {
 	require.NoError(t, c.Import(t.Context(), withBody(p, 3, body)))
 	requireEnd(t, p, 4) // no transaction holds it back
 	require.NoError(t, finishImport(t, c, p))
-	offsets, errs := answers(t, kafkaClient(t, addr), produceRequest("orders", producedBy(t, id, 0)))
+	offsets, errs := responses(t, kafkaClient(t, addr), produceRequest("orders", producedBy(t, id, 0)))
 	require.Equal(t, []error{nil}, errs)
 	require.Equal(t, []int64{4}, offsets)
 }

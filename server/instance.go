@@ -86,7 +86,7 @@ func (m *Member) open() (*instance, error) {
 
 func (m *Member) openLog() (*storage.Log, error) {
 	o := m.opts.Storage
-	o.ManualCommit, o.OtherFiles = true, []string{AdminKeyFile, LoginRequiredFile, BucketFile, rebuild.OldDir, rebuild.LostAndFound}
+	o.ManualCommit, o.OtherFiles = true, []string{AdminKeyFile, AuthRequiredFile, BucketFile, rebuild.OldDir, rebuild.LostAndFound}
 	o.OtherFiles = append(o.OtherFiles, bootstrapFiles...)
 	o.Events.Synced = func(e storage.SyncEvent) {
 		m.metrics.Synced(e.Duration)
@@ -99,7 +99,7 @@ func (m *Member) openLog() (*storage.Log, error) {
 		return nil, err
 	}
 	recovery := log.Recovery()
-	m.logger.Info("log opened", "node", m.opts.Self, "data_dir", m.opts.Dir, "first_offset", log.FirstOffset(), "end_offset", log.LastPlace().Offset,
+	m.logger.Info("log opened", "node", m.opts.Self, "data_dir", m.opts.Dir, "first_offset", log.FirstOffset(), "end_offset", log.LastPosition().Offset,
 		"sync", o.Sync.String(), "bytes_scanned", recovery.Scanned, "torn_bytes_cut", recovery.Torn)
 	for _, path := range cutFiles(log) {
 		m.logger.Warn(health.CutProblem(path))
@@ -138,7 +138,7 @@ func (in *instance) startNode() error {
 	in.cluster.Start(in.node)
 	// The log of a single server is visible to readers once the node leads. If the node has failed, it still answers reads.
 	for err := error(core.ErrNoLeader); in.cluster.Alone() && errors.Is(err, core.ErrNoLeader); {
-		_, err = in.node.Barrier(context.Background())
+		_, err = in.node.ReadIndex(context.Background())
 	}
 	if !identity.Member && in.cluster.Alone() {
 		in.cluster.Refresh()
@@ -220,7 +220,7 @@ func (in *instance) serve() {
 	}
 	in.users = auth.NewStore(in.node, o.Dir, m.keys, m.logger)
 	if o.Setup.Admin != "" {
-		in.users.RequireLogin()
+		in.users.RequireAuth()
 	}
 	in.settingUp.Store(!o.Setup.empty())
 	parts := broker.Options{
@@ -273,7 +273,7 @@ func (in *instance) describe(st *api.Status) {
 	stats := in.conns.Stats()
 	st.BootstrapsAlone = in.member.opts.bootstrapsAlone()
 	st.Version, st.Host = Version, in.hostStatus()
-	st.Connections, st.Security.Guests, st.Security.FailedLogins = stats.Connections, stats.Guests, stats.FailedLogins
+	st.Connections, st.Security.UnauthenticatedConns, st.Security.FailedAuthentications = stats.Connections, stats.UnauthenticatedConns, stats.FailedAuthentications
 	st.Transactions = in.transactionsStatus()
 	for _, n := range in.groups.DroppedJobs() {
 		st.DroppedJobs += n
@@ -286,7 +286,7 @@ func (in *instance) describe(st *api.Status) {
 	if warning := in.setupWarning.Load(); warning != nil {
 		st.Warnings = append(st.Warnings, *warning)
 	}
-	if n := in.groups.FailingLetters(); n > 0 { // all users see warnings, so this one names no group
+	if n := in.groups.FailingDeadLetters(); n > 0 { // all users see warnings, so this one names no group
 		st.Warnings = append(st.Warnings, "cannot write the dead letters of "+units.Count(n, "share group")+
 			", so their records stay pending: this node's log has the groups and the reasons")
 	}
@@ -317,7 +317,7 @@ func (in *instance) unprotected() bool {
 // server stops.
 func (in *instance) watch() {
 	m, limits := in.member, in.broker.Limits
-	space := broker.Episode{Began: "the disk is almost full", Ended: "the disk has room again"}
+	space := broker.Episode{StartCursor: "the disk is almost full", Ended: "the disk has room again"}
 	for warned := false; ; {
 		space.Log(m.logger, in.spaceProblem())
 		_, _ = in.users.Table(limits.Stopping, 5*reloadInterval) // requests get the error

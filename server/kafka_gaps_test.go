@@ -88,7 +88,7 @@ func TestBatchesAtAGap(t *testing.T) {
 	system := m.instance().broker.System()
 	for _, topic := range topics[:2] { // those with records
 		harness.AwaitCount(t, "tiered offsets", 4, func() uint64 {
-			start, _ := system.LocalStart(broker.Named(topic, 0))
+			start, _ := system.LocalLogStartOffset(broker.Named(topic, 0))
 			return start
 		})
 	}

@@ -105,8 +105,8 @@ func producedBy(t *testing.T, id int64, sequence int32) []byte {
 	return body
 }
 
-// answers returns the offsets and the errors in the answer to a produce request.
-func answers(t *testing.T, c *kgo.Client, r *kmsg.ProduceRequest) (offsets []int64, errs []error) {
+// responses returns the offsets and the errors in the answer to a produce request.
+func responses(t *testing.T, c *kgo.Client, r *kmsg.ProduceRequest) (offsets []int64, errs []error) {
 	a, err := r.RequestWith(t.Context(), c)
 	require.NoError(t, err)
 	for _, p := range a.Topics[0].Partitions {
@@ -125,12 +125,12 @@ func TestKafkaRetries(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, kerr.ErrorForCode(id.ErrorCode))
 	first := producedBy(t, id.ProducerID, 0)
-	offsets, errs := answers(t, c, produceRequest("orders", first))
+	offsets, errs := responses(t, c, produceRequest("orders", first))
 	require.Equal(t, []int64{0}, offsets)
 	require.Equal(t, []error{nil}, errs)
 	// A repeated batch, a new one, one after a gap, and one for a partition that does not exist.
 	for range 2 {
-		offsets, errs = answers(t, c, produceRequest("orders", first, first, producedBy(t, id.ProducerID, 7), first))
+		offsets, errs = responses(t, c, produceRequest("orders", first, first, producedBy(t, id.ProducerID, 7), first))
 		require.Equal(t, []int64{0, 0}, offsets[:2])
 		require.Equal(t, []error{nil, nil, kerr.OutOfOrderSequenceNumber, kerr.UnknownTopicOrPartition}, errs)
 	}
@@ -154,10 +154,10 @@ func TestKafkaRefusals(t *testing.T) {
 	} {
 		r := produceRequest("orders", body)
 		refused.change(r)
-		_, errs := answers(t, c, r)
+		_, errs := responses(t, c, r)
 		require.Equal(t, []error{refused.err}, errs)
 	}
-	offsets, errs := answers(t, c, produceRequest("orders", body))
+	offsets, errs := responses(t, c, produceRequest("orders", body))
 	require.Equal(t, []error{nil}, errs)
 	require.Equal(t, []int64{0}, offsets)
 }
@@ -253,7 +253,7 @@ func TestKafkaLargeRequest(t *testing.T) {
 	require.Less(t, log.Metrics().LastIndex, uint64(90), "several batches share an entry")
 
 	tooLarge := batch.Append(nil, []storage.Record{{Value: make([]byte, 11<<20)}}, 1)
-	_, errs := answers(t, c, produceRequest("orders", tooLarge))
+	_, errs := responses(t, c, produceRequest("orders", tooLarge))
 	require.Equal(t, []error{kerr.MessageTooLarge}, errs)
 }
 
@@ -323,7 +323,7 @@ func TestKafkaInternalTopic(t *testing.T) {
 	require.Len(t, a.Topics, 1)
 	require.Zero(t, a.Topics[0].ErrorCode)
 	require.True(t, a.Topics[0].IsInternal)
-	_, errs := answers(t, c, produceRequest(wire.OffsetsTopic, batch.Append(nil, []storage.Record{{Value: []byte("v")}}, 1)))
+	_, errs := responses(t, c, produceRequest(wire.OffsetsTopic, batch.Append(nil, []storage.Record{{Value: []byte("v")}}, 1)))
 	require.Equal(t, []error{kerr.InvalidTopicException}, errs)
 
 	r := kmsg.NewPtrOffsetCommitRequest()

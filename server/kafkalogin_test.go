@@ -119,7 +119,7 @@ func TestKafkaRights(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []string{"mine"}, topics.Names())
 
-	require.NoError(t, c.root.Grant(ctx, "writer", api.Grant{Right: api.RightRead, Pattern: "group:g"}))
+	require.NoError(t, c.root.Grant(ctx, "writer", api.Grant{Permission: api.PermissionRead, Pattern: "group:g"}))
 	refused(kerr.GroupAuthorizationFailed, commit("mine"), &kmsg.JoinGroupRequest{Group: "g"}, &kmsg.FindCoordinatorRequest{CoordinatorKey: "g"},
 		&kmsg.SyncGroupRequest{Group: "g", ProtocolType: new(""), Protocol: new("")},
 		&kmsg.HeartbeatRequest{Group: "g"}, &kmsg.LeaveGroupRequest{Group: "g"}, &kmsg.OffsetFetchRequest{Group: "g"},
@@ -180,7 +180,7 @@ func TestKafkaACLsOnTransactionalIDs(t *testing.T) {
 		Principal: "User:reader", Host: "*", Type: kmsg.ACLResourceTypeTransactionalId, Name: "job-", Pattern: kadm.ACLPatternPrefixed,
 		Operation: kadm.OpWrite, Permission: kmsg.ACLPermissionTypeAllow,
 	}}, described[0].Described)
-	require.NoError(t, c.root.Revoke(ctx, "reader", api.Grant{Right: api.RightWrite, Pattern: "transaction:job-*"}))
+	require.NoError(t, c.root.Revoke(ctx, "reader", api.Grant{Permission: api.PermissionWrite, Pattern: "transaction:job-*"}))
 }
 
 // A user of Kafka's tools has only the mechanism that was set, and the ACLs that were created before it. Any node makes the changes.

@@ -104,7 +104,7 @@ func TestSizesForClientThatHasGone(t *testing.T) {
 	addr, s, _ := start(t, storage.Options{})
 	require.NoError(t, commitOffset(t, dial(t, addr), "g", 1))
 	caller := s.broker.System()
-	inventory, err := caller.Inventory(api.RightDescribe)
+	inventory, err := caller.Inventory(api.PermissionDescribe)
 	require.NoError(t, err)
 	compacted, _ := inventory.Topic(wire.OffsetsTopic)
 	size, err := inventory.Size(compacted, 0)
@@ -128,9 +128,9 @@ func TestTrimsShareAnEntry(t *testing.T) {
 		topic.Partitions = append(topic.Partitions, kmsg.DeleteRecordsRequestTopicPartition{Partition: p, Offset: -1})
 	}
 	topic.Partitions[invalid].Offset = 1000
-	before := log.LastPlace().Index
+	before := log.LastPosition().Index
 	response := askKafka[*kmsg.DeleteRecordsResponse](t, c, &kmsg.DeleteRecordsRequest{Topics: []kmsg.DeleteRecordsRequestTopic{topic}})
-	require.Less(t, log.LastPlace().Index-before, uint64(partitions/4))
+	require.Less(t, log.LastPosition().Index-before, uint64(partitions/4))
 	results := response.Topics[0].Partitions
 	require.EqualValues(t, 3, results[0].LowWatermark)
 	for _, p := range results {

@@ -72,7 +72,7 @@ func TestLargestCompressedRecord(t *testing.T) {
 	tooLarge := encoded(batch.CodecZstd, largest+"x")
 	p.sendBatch(tooLarge)
 	require.Contains(t, p.refused(wire.CodeInvalidMessage), "at most 10485751")
-	_, errs := answers(t, kafkaClient(t, addr), produceRequest("default", tooLarge.Body))
+	_, errs := responses(t, kafkaClient(t, addr), produceRequest("default", tooLarge.Body))
 	require.Error(t, errs[0])
 
 	first := p.batch(encoded(batch.CodecZstd, largest, largest)).First
@@ -183,7 +183,7 @@ func TestKafkaWrongMaxTimestamp(t *testing.T) {
 			require.NoError(t, batch.SetProducer(right, id.ProducerID, 0, 0))
 			request := produceRequest("default", withMaxTimestamp(right, claimed))
 			for range 2 { // the second one is a retry
-				offsets, errs := answers(t, c, request)
+				offsets, errs := responses(t, c, request)
 				require.Equal(t, []error{nil}, errs)
 				require.Equal(t, []int64{0}, offsets)
 			}

@@ -23,7 +23,7 @@ import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
@@ -88,11 +88,11 @@ func TestKafkaLongValues(t *testing.T) {
 		} {
 			a := createTopic(t, c, "t", settings...)
 			require.Equal(t, kerr.InvalidConfig.Code, a.ErrorCode)
-			require.LessOrEqual(t, len(*a.ErrorMessage), fault.MaxMessage)
+			require.LessOrEqual(t, len(*a.ErrorMessage), errcode.MaxMessage)
 		}
 		a := createTopic(t, c, long)
 		require.Equal(t, kerr.InvalidTopicException.Code, a.ErrorCode)
-		require.LessOrEqual(t, len(*a.ErrorMessage), fault.MaxMessage)
+		require.LessOrEqual(t, len(*a.ErrorMessage), errcode.MaxMessage)
 	}
 }
 
@@ -157,7 +157,7 @@ func TestKafkaOffsetQuota(t *testing.T) {
 // One user cannot take all connections.
 func TestConnectionsOfOneUser(t *testing.T) {
 	t.Parallel()
-	c := startSecure(t, 1, false, func(s *broker.Options) { s.Limits.Logins = limit.NewQuota(20, &s.Limits.Reached.Connections) })
+	c := startSecure(t, 1, false, func(s *broker.Options) { s.Limits.Authentications = limit.NewQuota(20, &s.Limits.Reached.Connections) })
 	var last net.Conn
 	for i := 0; ; i++ {
 		conn := dial(t, c.led.addr)
@@ -172,7 +172,7 @@ func TestConnectionsOfOneUser(t *testing.T) {
 	connect(t, c.led.addr, client.Options{User: "writer", Password: passwordOf("writer")})
 	require.NoError(t, last.Close())
 	c.eventually("the connection no longer counts", func() error {
-		if taken := c.led.current.broker.Limits.Logins.Taken(); taken > 15 {
+		if taken := c.led.current.broker.Limits.Authentications.Taken(); taken > 15 {
 			return fmt.Errorf("%d connections", taken)
 		}
 		return nil
@@ -281,7 +281,7 @@ func TestReadsPayForDecompression(t *testing.T) {
 	p := newPeer(t, addr)
 	body, err := batch.AppendCompressed(nil, []storage.Record{{Timestamp: 1}, {Timestamp: 5, Value: make([]byte, 2<<20)}}, 1, batch.CodecZstd)
 	require.NoError(t, err)
-	_, errs := answers(t, kafkaClient(t, addr), produceRequest("default", body))
+	_, errs := responses(t, kafkaClient(t, addr), produceRequest("default", body))
 	require.Equal(t, []error{kerr.MessageTooLarge}, errs)
 	for _, partition := range []uint32{0, p.create("t", 1)[0]} {
 		a := core.NewAppend([]core.Batch{{Partition: partition, Checksum: batch.Checksum(body)}}, body)
@@ -311,7 +311,7 @@ func TestTooManyHeaders(t *testing.T) {
 	addr, _, _ := start(t, storage.Options{})
 	for count, want := range map[int]error{batch.MaxHeaders: nil, batch.MaxHeaders + 1: kerr.InvalidRecord} {
 		body := batch.Append(nil, []storage.Record{{Headers: slices.Repeat([]batch.RecordHeader{{Key: []byte{}}}, count)}}, 1)
-		_, errs := answers(t, kafkaClient(t, addr), produceRequest("default", body))
+		_, errs := responses(t, kafkaClient(t, addr), produceRequest("default", body))
 		require.Equal(t, []error{want}, errs)
 	}
 }
@@ -390,18 +390,18 @@ func TestAbandonedHTTPRequests(t *testing.T) {
 	})
 	defer close(resume)
 	blocked.Store(true)
-	answers := make(chan []byte, 200)
-	for range cap(answers) {
+	responses := make(chan []byte, 200)
+	for range cap(responses) {
 		c := dial(t, addr)
 		_, err := io.WriteString(c, "GET /status HTTP/1.0\r\nHost: localhost\r\n\r\n")
 		require.NoError(t, err)
 		require.NoError(t, c.CloseWrite()) // the server cannot tell this from a client that has gone
 		go func() {
 			b, _ := io.ReadAll(c)
-			answers <- b
+			responses <- b
 		}()
 	}
-	require.Contains(t, string(<-answers), "503 Service Unavailable")
+	require.Contains(t, string(<-responses), "503 Service Unavailable")
 }
 
 func (s *instance) memberBytes() int64 {

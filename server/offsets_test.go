@@ -176,7 +176,7 @@ func TestPanicInSharedState(t *testing.T) {
 func TestKafkaMonitor(t *testing.T) {
 	t.Parallel()
 	ctx, c := t.Context(), startSecure(t, 3, false)
-	require.NoError(t, c.root.Grant(ctx, "reader", api.Grant{Right: api.RightRead, Pattern: "__*"}))
+	require.NoError(t, c.root.Grant(ctx, "reader", api.Grant{Permission: api.PermissionRead, Pattern: "__*"}))
 	ask := func() error {
 		r := &kmsg.MetadataRequest{AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: new(wire.OffsetsTopic)}}}
 		a, err := r.RequestWith(ctx, c.kafka("reader", kgo.SeedBrokers(c.followers(c.led)[0].addr)).SeedBrokers()[0])
@@ -184,7 +184,7 @@ func TestKafkaMonitor(t *testing.T) {
 		return kerr.ErrorForCode(a.Topics[0].ErrorCode)
 	}
 	require.Equal(t, kerr.TopicAuthorizationFailed, ask())
-	require.NoError(t, c.root.Grant(ctx, "reader", api.Grant{Right: api.RightRead, Pattern: wire.OffsetsTopic}))
+	require.NoError(t, c.root.Grant(ctx, "reader", api.Grant{Permission: api.PermissionRead, Pattern: wire.OffsetsTopic}))
 	c.eventually("the topic", ask)
 
 	admin := kadm.NewClient(c.kafka("root"))

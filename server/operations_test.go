@@ -16,7 +16,7 @@ import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/tests/harness/reference"
 )
@@ -24,7 +24,7 @@ import (
 // exampleMembers has a valid value for each member that an operation requires.
 var exampleMembers = map[string]any{
 	"topic": "theirs", "name": "new", "partition": 0, "before": 1, "changes": []api.TopicChange{{Op: api.DeleteTopic, Name: "theirs"}},
-	"user": "writer", "right": "admin", "on": "*", "id": "0123456789abcdef", "group": "g",
+	"user": "writer", "permission": "admin", "on": "*", "id": "0123456789abcdef", "group": "g",
 	"node": 2, "nodes": []int{2}, "address": "127.0.0.1:1", "level": 1, "offset": 0,
 }
 
@@ -69,11 +69,11 @@ func TestEachOperationChecksPermissions(t *testing.T) {
 	for _, op := range c.led.current.broker.Operations() {
 		argument, route, body := exampleOf(t, op)
 		call := wire.CallRequest{Operation: op.Name, Argument: argument}
-		forward := func(by auth.Identity) *fault.Error {
+		forward := func(by auth.Identity) *errcode.Error {
 			request := marshaled(t, map[string]any{"operation": op.Name, "argument": argument, "by": by})
 			answer, err := follower.current.cluster.Forward(t.Context(), c.led.id, request)
 			require.NoError(t, err)
-			return decoded[struct{ Fault *fault.Error }](t, string(answer)).Fault
+			return decoded[struct{ Fault *errcode.Error }](t, string(answer)).Fault
 		}
 		t.Log(op.Name)
 		anonymous := c.led.dial()
@@ -81,7 +81,7 @@ func TestEachOperationChecksPermissions(t *testing.T) {
 		anonymous.refused(wire.CodeUnauthenticated)
 		require.NoError(t, anonymous.c.Close())
 		onFollower.want(http.StatusUnauthorized, route, body)
-		require.ErrorIs(t, forward(auth.Identity{}), fault.Unauthenticated)
+		require.ErrorIs(t, forward(auth.Identity{}), errcode.Unauthenticated)
 
 		nobody.send(call)
 		if slices.Contains(forAllUsers, op.Name) {
@@ -135,7 +135,7 @@ func TestAdministrationOverHTTP(t *testing.T) {
 	root := a.as("root")
 	root.want(204, "POST /v1/users", `{"user":"shop","password":"password of shop"}`)
 	root.want(422, "POST /v1/users", `{"user":"weak"}`)
-	root.want(204, "POST /v1/users/shop/grant", `{"right":"admin","on":"mine"}`)
+	root.want(204, "POST /v1/users/shop/grant", `{"permission":"admin","on":"mine"}`)
 	a.as("shop").want(400, "POST /v1/users/shop/tokens", `{"user":"root"}`)
 	a.as("shop").want(422, "POST /v1/users/shop/tokens", `{"expires":"9999-12-31T23:00:00-05:00"}`)
 	token := decoded[api.CreatedToken](t, a.as("shop").want(200, "POST /v1/users/shop/tokens", ""))
@@ -143,8 +143,8 @@ func TestAdministrationOverHTTP(t *testing.T) {
 	root.want(400, "POST /v1/users/shop/password", `{"password":"short"}`)
 	bearer.want(403, "POST /v1/users/shop/password", `{"password":"outlasts the token"}`)
 	bearer.want(409, "POST /v1/topics/mine/trim", `{"partition":0,"before":2}`)
-	require.JSONEq(t, `{"start":1}`, bearer.want(200, "POST /v1/topics/mine/trim", `{"partition":0,"before":1.0}`))
-	require.Contains(t, bearer.want(200, "GET /v1/partitions?names=mine,mine&usage=true", ""), `"start":1`)
+	require.JSONEq(t, `{"log_start_offset":1}`, bearer.want(200, "POST /v1/topics/mine/trim", `{"partition":0,"before":1.0}`))
+	require.Contains(t, bearer.want(200, "GET /v1/partitions?names=mine,mine&usage=true", ""), `"log_start_offset":1`)
 	root.want(204, "DELETE /v1/users/shop/tokens/"+token.ID, "")
 	bearer.want(401, "GET /v1/topics", "")
 	root.want(204, "DELETE /v1/users/shop", "")
@@ -176,7 +176,7 @@ func TestRefusalsOfOperationsWithoutUsers(t *testing.T) {
 		`node.status `:                                     "not valid JSON",
 		`node.status null`:                                 "must be a JSON object",
 		`node.status {"log":1}`:                            "log: unexpected property",
-		`node.chain {"offset":1,"offset":2}`:               "twice",
+		`node.hash {"offset":1,"offset":2}`:                "twice",
 		`cluster.transfer {"node":65537}`:                  "node: expected number <= 65535",
 		`cluster.remove {"nodes":[]}`:                      "nodes: expected array length >= 1",
 		`topic.trim {"topic":"a","before":1}`:              "partition to be present",
@@ -184,7 +184,7 @@ func TestRefusalsOfOperationsWithoutUsers(t *testing.T) {
 		"topic.lookup {\"after\":\"\xff\"}":                "not UTF-8",
 		change(`"op":"shrink"`):                            "op: expected value to be one of",
 		change(`"op":"grow","partitions":4294967297`):      "<= 4",
-		`node.chain {"offset":1e30}`:                       "fits into 64 bits",
+		`node.hash {"offset":1e30}`:                        "fits into 64 bits",
 		change(`"op":"delete","partitions":1`):             "member partitions",
 		change(`"op":"grow","import":true`):                "member import",
 		change(`"op":"grow","settings":[` + setting + "]"): "member settings",

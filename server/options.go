@@ -24,8 +24,8 @@ import (
 const (
 	// AdminKeyFile has a key that logs in as an administrator, on this server only. The server writes a new one when it starts.
 	AdminKeyFile = auth.AdminKeyFile
-	// LoginRequiredFile makes clients log in, even if the log shows no users. The server writes it when it sees users.
-	LoginRequiredFile = auth.LoginRequiredFile
+	// AuthRequiredFile makes clients log in, even if the log shows no users. The server writes it when it sees users.
+	AuthRequiredFile = auth.AuthRequiredFile
 )
 
 // TLSOptions configure TLS: the files CertFile, KeyFile, CAFile and ClientCAFile, and whether it is Optional. The zero value turns it off.

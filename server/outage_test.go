@@ -18,7 +18,7 @@ func TestReasonsOfFailedAppends(t *testing.T) {
 	_, in, _ := start(t, storage.Options{})
 	fail := func(err error) (counts map[string]uint64, warnings string) {
 		caller := in.broker.System()
-		caller.Append(&broker.Append{Batches: []broker.Batch{{Err: in.broker.Fault(err)}}, Done: func() {}})
+		caller.Append(&broker.Append{Batches: []broker.Batch{{Err: in.broker.Error(err)}}, Done: func() {}})
 		st, counts := in.member.Status(), map[string]uint64{}
 		for _, r := range st.Refusals {
 			if r.Count > 0 {

@@ -38,11 +38,11 @@ func (in *instance) servePeer(c *conn.Conn) {
 	defer c.Forget()
 	defer stream.Close()
 	defer in.peerCount.Add(-1)
-	if in.peerCount.Add(1) > maxPeers && !c.Guest() { // guests have their own limit
+	if in.peerCount.Add(1) > maxPeers && !c.Unauthenticated() { // guests have their own limit
 		return
 	}
 	_ = stream.SetDeadline(time.Now().Add(helloTimeout)) // if it fails, so does Read
-	dec := wire.NewDecoder(input, conn.GuestFrame)
+	dec := wire.NewDecoder(input, conn.MaxUnauthenticatedFrame)
 	hello, err := dec.Read()
 	if err != nil {
 		c.Lost(err)

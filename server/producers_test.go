@@ -18,7 +18,7 @@ import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/vfs"
@@ -109,13 +109,13 @@ func TestProducerIDsBelongToUsers(t *testing.T) {
 	require.NoError(t, kerr.ErrorForCode(issued.ErrorCode))
 	writer, root, mine := c.login(c.led, "writer"), c.login(c.led, "root"), []uint32{c.partitions["mine"]}
 	for _, id := range []int64{root.producer(), issued.ProducerID + 1, issued.ProducerID - 1, 1, math.MaxInt64} {
-		_, errs := answers(t, c.kafka("writer"), produceRequest("mine", producedBy(t, id, 0)))
+		_, errs := responses(t, c.kafka("writer"), produceRequest("mine", producedBy(t, id, 0)))
 		require.Equal(t, []error{kerr.UnknownProducerID}, errs)
 		writer.send(firstBatches{id, mine})
 		writer.refused(wire.CodeUnknownProducer)
 	}
 	for _, id := range []int64{issued.ProducerID, writer.producer()} {
-		_, errs := answers(t, c.kafka("writer"), produceRequest("mine", producedBy(t, id, 0)))
+		_, errs := responses(t, c.kafka("writer"), produceRequest("mine", producedBy(t, id, 0)))
 		require.Equal(t, []error{nil}, errs)
 		require.True(t, writer.isDuplicate(firstBatches{id, mine}))
 	}
@@ -265,13 +265,13 @@ func TestRefusalAfterAChangeOfLeader(t *testing.T) {
 	c := startCluster(t, 3)
 	led := c.leader()
 	n := c.followers(led)[0]
-	n.dial().barrier() // it knows the leader
+	n.dial().readIndex() // it knows the leader
 	// The node refuses these as it would if it had led until now.
 	system := n.current.broker.System()
 	trim := broker.Trim{Partition: broker.Numbered(0)}
 	system.Trim(&trim)
-	removed := n.current.broker.Fault(n.current.node.Remove(t.Context(), 3))
+	removed := n.current.broker.Error(n.current.node.Remove(t.Context(), 3))
 	for _, err := range []error{trim.Err, removed} {
-		require.Equal(t, led.addr, fault.Of(err).Leader)
+		require.Equal(t, led.addr, errcode.Of(err).Leader)
 	}
 }

@@ -79,9 +79,9 @@ func TestRedrive(t *testing.T) {
 	a.settle(http.StatusOK, "accept", "", jobs[2])
 	a.settle(http.StatusOK, "reject", "", jobs[0])
 	a.settle(http.StatusOK, "reject", "", jobs[1])
-	letters := a.want(http.StatusOK, "GET /v1/topics/dead/records", "")
-	require.NotContains(t, letters, "forged")
-	require.Contains(t, letters, "kept")
+	deadLetters := a.want(http.StatusOK, "GET /v1/topics/dead/records", "")
+	require.NotContains(t, deadLetters, "forged")
+	require.Contains(t, deadLetters, "kept")
 
 	a.want(http.StatusOK, "POST /v1/topics/dead/records", `{"records":[{"value":"forged","headers":[
 		{"key":"__dlq.errors.topic","value":"jobs"},{"key":"__dlq.errors.partition","value":"0"},{"key":"__dlq.errors.offset","value":"2"},{"key":"__dlq.errors.group","value":"g"}]}]}`)
@@ -154,7 +154,7 @@ func TestPermissionsOnFailedJobs(t *testing.T) {
 		a.as("reader").want(http.StatusOK, route, `{"topic":"mine"}`)
 	}
 	require.Equal(t, 1, c.led.Status().DroppedJobs)
-	require.NoError(t, c.root.Grant(t.Context(), "writer", api.Grant{Right: api.RightRead, Pattern: "group:g"}))
+	require.NoError(t, c.root.Grant(t.Context(), "writer", api.Grant{Permission: api.PermissionRead, Pattern: "group:g"}))
 	a.as("reader").want(http.StatusForbidden, "GET /v1/queues/g/failed", "")
 	for _, route := range routes {
 		a.as("reader").want(http.StatusForbidden, route, `{"topic":"mine"}`)

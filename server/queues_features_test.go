@@ -200,7 +200,7 @@ func TestLargestAcknowledgement(t *testing.T) {
 	jobs := a.receive("jobs", 1000, "0s")
 	require.Len(t, jobs, 1000)
 	a.settle(http.StatusOK, "reject", `,"appends":[{"topic":"results","records":[`+strings.Join(results, ",")+`]}]`, jobs...)
-	c.eventually("all letters", func() error { return errorUnless(len(led.current.groups.UnwrittenLetters()) == 0) })
+	c.eventually("all letters", func() error { return errorUnless(len(led.current.groups.UnwrittenDeadLetters()) == 0) })
 }
 
 func TestRevocationEndsAReceive(t *testing.T) {
@@ -214,7 +214,7 @@ func TestRevocationEndsAReceive(t *testing.T) {
 		status <- got
 	}()
 	a.receive("mine", 1, "100ms") // the other request probably waits by now
-	require.NoError(t, c.root.Revoke(t.Context(), "reader", api.Grant{Right: api.RightRead, Pattern: "mi*"}))
+	require.NoError(t, c.root.Revoke(t.Context(), "reader", api.Grant{Permission: api.PermissionRead, Pattern: "mi*"}))
 	a.as("root").put("mine", 0, "secret")
 	require.Equal(t, http.StatusForbidden, <-status)
 }

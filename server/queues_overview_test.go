@@ -75,14 +75,14 @@ func TestResetOfWideQueueIsOneEntry(t *testing.T) {
 		offsets.AddOffset("wide", i, 0, -1)
 	}
 	admin := kadm.NewClient(kafkaClient(t, addr))
-	before := log.LastPlace().Index
+	before := log.LastPosition().Index
 	_, err := admin.AlterShareGroupOffsets(t.Context(), strings.Repeat("g", 190), offsets)
 	require.NoError(t, err)
 	mostRecords := uint64(0)
-	for index := before; index < log.LastPlace().Index; index++ {
-		from, err := log.PlaceAfter(index)
+	for index := before; index < log.LastPosition().Index; index++ {
+		from, err := log.PositionAfter(index)
 		require.NoError(t, err)
-		to, err := log.PlaceAfter(index + 1)
+		to, err := log.PositionAfter(index + 1)
 		require.NoError(t, err)
 		mostRecords = max(mostRecords, to.Offset-from.Offset)
 	}

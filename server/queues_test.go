@@ -100,9 +100,9 @@ func TestQueueOverHTTP(t *testing.T) {
 	a.settle(http.StatusOK, "release", noDelay, again[0])
 
 	// The dead letters are there when their acknowledgements are answered.
-	letters := newAPI(t, led.addr).want(http.StatusOK, "GET /v1/topics/dead/records", "")
-	require.Equal(t, []string{"b", "c"}, decoded[apiPage](t, letters).values())
-	require.Regexp(t, `(?s)errors.topic".{0,9}"jobs".*errors.offset".{0,9}"1".*rejected by client.*delivery.count".{0,9}"2".*exceeded`, letters)
+	deadLetters := newAPI(t, led.addr).want(http.StatusOK, "GET /v1/topics/dead/records", "")
+	require.Equal(t, []string{"b", "c"}, decoded[apiPage](t, deadLetters).values())
+	require.Regexp(t, `(?s)errors.topic".{0,9}"jobs".*errors.offset".{0,9}"1".*rejected by client.*delivery.count".{0,9}"2".*exceeded`, deadLetters)
 
 	led.stop()
 	a = newAPI(t, c.leader().addr)
@@ -225,12 +225,12 @@ func TestUnwritableDeadLetterStaysPending(t *testing.T) {
 	a.want(http.StatusOK, "POST /v1/topics/jobs/records", `{"records":[{"value":"no key"},{"key":"k","value":"key"},{"value":"later"}]}`)
 	a.settle(http.StatusOK, "reject", "", a.receive("jobs", 2, "0s")...)
 	require.Equal(t, []string{"later#1"}, shown(a.receive("jobs", 9, "0s")))
-	require.Equal(t, map[string]int{"g": 2}, n.current.groups.UnwrittenLetters())
+	require.Equal(t, map[string]int{"g": 2}, n.current.groups.UnwrittenDeadLetters())
 
 	// A compacted topic refuses the first letter, which does not hold back the second one.
 	createTopics(t, k, map[string]*string{"cleanup.policy": new("compact")}, "dead")
 	require.Equal(t, []string{"key"}, a.page("/v1/topics/dead/records?wait=60").values())
-	require.Equal(t, map[string]int{"g": 1}, n.current.groups.UnwrittenLetters())
+	require.Equal(t, map[string]int{"g": 1}, n.current.groups.UnwrittenDeadLetters())
 	a.want(http.StatusNoContent, "PATCH /v1/topics/dead", `{"settings":{"cleanup.policy":"delete"}}`)
 	require.Equal(t, []string{"no key"}, a.page("/v1/topics/dead/records?offset=1&wait=60").values())
 }
@@ -247,12 +247,12 @@ func TestRightsOnQueues(t *testing.T) {
 
 	// A user that may alter the group must not get the records of another topic as dead letters.
 	require.NoError(t, c.root.AddUser(ctx, "mallory", passwordOf("mallory")))
-	require.NoError(t, c.root.Grant(ctx, "mallory", api.Grant{Right: api.RightAdmin, Pattern: "mi*"}))
+	require.NoError(t, c.root.Grant(ctx, "mallory", api.Grant{Permission: api.PermissionAdmin, Pattern: "mi*"}))
 	require.ErrorIs(t, configureGroup(t, c.kafka("mallory"), "errors.deadletterqueue.topic.name=theirs"), kerr.TopicAuthorizationFailed)
 	require.NoError(t, configureGroup(t, c.kafka("mallory"), "errors.deadletterqueue.topic.name=mine", "errors.deadletterqueue.copy.record.enable=true"))
 	a.as("root").settle(http.StatusOK, "reject", "", jobs...)
 	require.Equal(t, []string{"record of mine"}, a.as("root").page("/v1/topics/mine/records").values())
-	require.NoError(t, c.root.Grant(ctx, "mallory", api.Grant{Right: api.RightRead, Pattern: "theirs"}))
+	require.NoError(t, c.root.Grant(ctx, "mallory", api.Grant{Permission: api.PermissionRead, Pattern: "theirs"}))
 	require.Equal(t, []string{"record of theirs"}, a.as("root").page("/v1/topics/mine/records?offset=1&wait=60").values())
 }
 

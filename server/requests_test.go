@@ -266,7 +266,7 @@ func TestOrder(t *testing.T) {
 		out, _ = encoded(batch.CodecNone, "two", "three").AppendTo(out)
 		out, _ = bad.AppendTo(out)
 		out, _ = wire.AppendRequest{Value: []byte("four")}.AppendTo(out)
-		out = wire.BarrierRequest{}.AppendTo(out)
+		out = wire.ReadIndexRequest{}.AppendTo(out)
 	}
 	_, err := p.c.Write(out)
 	require.NoError(t, err)
@@ -279,7 +279,7 @@ func TestOrder(t *testing.T) {
 		four, err := wire.Parse[wire.AppendResponse](p.frame().Payload)
 		require.NoError(t, err)
 		require.Equal(t, 4*i+3, four.Offset)
-		end, err := wire.Parse[wire.BarrierResponse](p.frame().Payload)
+		end, err := wire.Parse[wire.ReadIndexResponse](p.frame().Payload)
 		require.NoError(t, err)
 		require.Equal(t, 4*i+4, end.End)
 	}
@@ -332,13 +332,13 @@ func TestFetchWaits(t *testing.T) {
 	require.GreaterOrEqual(t, time.Since(begin), 30*time.Millisecond)
 
 	// The request before the fetch is answered while the fetch waits.
-	out := wire.BarrierRequest{}.AppendTo(nil)
+	out := wire.ReadIndexRequest{}.AppendTo(nil)
 	threeBatches := 3 * uint32(len(encoded(batch.CodecNone, "b").Body))
 	out = fetchOne{Offset: 0, MaxBytes: 1 << 20, MinBytes: threeBatches, WaitMillis: 60_000}.AppendTo(out)
 	begin = time.Now()
 	_, err := p.c.Write(out)
 	require.NoError(t, err)
-	require.Equal(t, wire.TypeBarrierResponse, p.frame().Type)
+	require.Equal(t, wire.TypeReadIndexResponse, p.frame().Type)
 	for range 3 {
 		q.batch(encoded(batch.CodecNone, "b"))
 	}
@@ -409,8 +409,8 @@ func TestTooManyConnections(t *testing.T) {
 	require.NoError(t, p.c.Close())
 	require.Eventually(t, func() bool {
 		r := newPeer(t, addr)
-		r.send(wire.BarrierRequest{})
-		return r.frame().Type == wire.TypeBarrierResponse
+		r.send(wire.ReadIndexRequest{})
+		return r.frame().Type == wire.TypeReadIndexResponse
 	}, time.Minute, time.Millisecond)
 	require.ErrorContains(t, (&Options{MaxConnections: -1}).Validate(), "MaxConnections")
 }

@@ -57,7 +57,7 @@ func TestReservedTopics(t *testing.T) {
 	}
 
 	admin := kadm.NewClient(kafkaClient(t, addr))
-	_, errs := answers(t, kafkaClient(t, addr), produceRequest(wire.OffsetsTopic, batch.Append(nil, []storage.Record{{}}, 1)))
+	_, errs := responses(t, kafkaClient(t, addr), produceRequest(wire.OffsetsTopic, batch.Append(nil, []storage.Record{{}}, 1)))
 	_, deleted := admin.DeleteTopic(t.Context(), wire.OffsetsTopic)
 	grown, err := admin.UpdatePartitions(t.Context(), 2, wire.OffsetsTopic)
 	require.NoError(t, err)
@@ -124,10 +124,10 @@ func TestKafkaChangesShareAnEntry(t *testing.T) {
 		kmsg.Request
 		partitions int
 	}{{create, 501}, {grow, 1001}, {alter, 1001}, {remove, 1}} {
-		before := log.LastPlace().Index
+		before := log.LastPosition().Index
 		askKafka[kmsg.Response](t, c, step.Request)
 		require.Equal(t, step.partitions, led.Status().Topics.Partitions)
-		require.InDelta(t, 2, log.LastPlace().Index-before, 1, "%T: one entry, and perhaps a checkpoint and a mark", step.Request)
+		require.InDelta(t, 2, log.LastPosition().Index-before, 1, "%T: one entry, and perhaps a checkpoint and a mark", step.Request)
 	}
 }
 
@@ -217,7 +217,7 @@ func TestForwardingNeedsNoConnection(t *testing.T) {
 	k.whole(0)
 	led := k.leader()
 	for led.Status().Connections < 3 {
-		led.dial().barrier()
+		led.dial().readIndex()
 	}
 	c := dial(t, k.followers(led)[0].addr)
 	require.Zero(t, askKafka[*kmsg.InitProducerIDResponse](t, c, &kmsg.InitProducerIDRequest{}).ErrorCode)

@@ -21,7 +21,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/internal/authority"
+	"github.com/zue-log/zue/internal/pki"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/net/wire"
@@ -41,30 +41,30 @@ func writeFile(t testing.TB, path, text string) string {
 	return path
 }
 
-// testAuthority issues certificates for 127.0.0.1.
-type testAuthority struct {
+// testCA issues certificates for 127.0.0.1.
+type testCA struct {
 	t testing.TB
-	authority.Pair
+	pki.Pair
 }
 
-func newAuthority(t testing.TB) testAuthority {
-	p, err := authority.New(time.Now().AddDate(1, 0, 0))
+func newCA(t testing.TB) testCA {
+	p, err := pki.NewCA(time.Now().AddDate(1, 0, 0))
 	require.NoError(t, err)
-	return testAuthority{t, p}
+	return testCA{t, p}
 }
 
-func (a testAuthority) issue(node bool, valid time.Duration) authority.Pair {
-	p, err := authority.Issue(a.Pair, authority.Request{Hosts: []string{"127.0.0.1"}, Node: node, Expires: time.Now().Add(valid)})
+func (a testCA) issue(node bool, valid time.Duration) pki.Pair {
+	p, err := pki.Issue(a.Pair, pki.Request{Hosts: []string{"127.0.0.1"}, Node: node, Expires: time.Now().Add(valid)})
 	require.NoError(a.t, err)
 	return p
 }
 
-func (a testAuthority) files(dir string, p authority.Pair) TLSOptions {
+func (a testCA) files(dir string, p pki.Pair) TLSOptions {
 	write := func(name string, b []byte) string { return writeFile(a.t, filepath.Join(dir, name), string(b)) }
 	return TLSOptions{CertFile: write("cert", p.Cert), KeyFile: write("key", p.Key), CAFile: write("ca", a.Cert)}
 }
 
-func (a testAuthority) trust() *tls.Config {
+func (a testCA) trust() *tls.Config {
 	c := &tls.Config{RootCAs: x509.NewCertPool()}
 	c.RootCAs.AppendCertsFromPEM(a.Cert)
 	return c
@@ -74,8 +74,8 @@ func (a testAuthority) trust() *tls.Config {
 // reader may read mine, and the user writer may write it.
 type secureCluster struct {
 	*testCluster
-	ca         testAuthority // of the nodes
-	usersCA    testAuthority
+	ca         testCA // of the nodes
+	usersCA    testCA
 	tls        *tls.Config // nil: no TLS
 	files      string      // directory of certificates and secrets
 	led        *testNode
@@ -86,7 +86,7 @@ type secureCluster struct {
 func passwordOf(user string) string { return "password of " + user }
 
 func startSecure(t testing.TB, nodes int, withTLS bool, tune ...func(*broker.Options)) *secureCluster {
-	c := &secureCluster{ca: newAuthority(t), usersCA: newAuthority(t), files: t.TempDir(), partitions: map[string]uint32{}}
+	c := &secureCluster{ca: newCA(t), usersCA: newCA(t), files: t.TempDir(), partitions: map[string]uint32{}}
 	var files TLSOptions
 	if withTLS {
 		c.tls, files = c.ca.trust(), c.ca.files(c.files, c.ca.issue(true, time.Hour))
@@ -111,9 +111,9 @@ func startSecure(t testing.TB, nodes int, withTLS bool, tune ...func(*broker.Opt
 	ctx, last := t.Context(), c.nodes[nodes-1] // a follower passes the change on
 	require.NoError(t, connect(t, last.addr, withKey(t, last.dir, c.tls)).AddUser(ctx, "root", passwordOf("root")))
 	c.root = connect(t, c.led.addr, c.as("root"))
-	for user, right := range map[string]api.Right{"reader": api.RightRead, "writer": api.RightWrite} {
+	for user, right := range map[string]api.Permission{"reader": api.PermissionRead, "writer": api.PermissionWrite} {
 		require.NoError(t, c.root.AddUser(ctx, user, passwordOf(user)))
-		require.NoError(t, c.root.Grant(ctx, user, api.Grant{Right: right, Pattern: "mi*"}))
+		require.NoError(t, c.root.Grant(ctx, user, api.Grant{Permission: right, Pattern: "mi*"}))
 	}
 	p := c.login(c.led, "root")
 	c.partitions = map[string]uint32{"default": 0, "mine": p.create("mine", 1)[0], "theirs": p.create("theirs", 1)[0]}
@@ -209,7 +209,7 @@ func TestNothingWithoutLogin(t *testing.T) {
 	c := startSecure(t, 1, false)
 	p := c.login(c.led, "")
 	for i := range 256 {
-		if typ := wire.Type(i); strings.HasSuffix(typ.String(), "_request") && typ != wire.TypeHelloRequest && typ != wire.TypeLoginRequest {
+		if typ := wire.Type(i); strings.HasSuffix(typ.String(), "_request") && typ != wire.TypeHelloRequest && typ != wire.TypeAuthRequest {
 			p.send(frameOf{1, 0, 0, 0, byte(typ)})
 			p.refused(wire.CodeUnauthenticated)
 		}
@@ -230,7 +230,7 @@ func TestNothingWithoutLogin(t *testing.T) {
 func TestWrongPassword(t *testing.T) {
 	t.Parallel()
 	const delay, guesses = 50 * time.Millisecond, 8
-	c := startSecure(t, 1, false, func(s *broker.Options) { s.Limits.Timeouts.LoginDelay = delay })
+	c := startSecure(t, 1, false, func(s *broker.Options) { s.Limits.Timeouts.AuthDelay = delay })
 	for _, user := range []string{"reader", "misplaced-password"} {
 		began, errs := time.Now(), make(chan error)
 		for range guesses {
@@ -242,7 +242,7 @@ func TestWrongPassword(t *testing.T) {
 		}
 		require.GreaterOrEqual(t, time.Since(began), guesses*delay, "more connections must not guess faster")
 	}
-	require.EqualValues(t, 2*guesses, c.led.Status().Security.FailedLogins)
+	require.EqualValues(t, 2*guesses, c.led.Status().Security.FailedAuthentications)
 	require.Contains(t, c.led.log.String(), "login failed")
 	require.NotRegexp(t, "password of|a guess|misplaced", c.led.log.String())
 }
@@ -265,9 +265,9 @@ func TestCachedPasswordWaitsForItsTurn(t *testing.T) {
 
 	began, guesser, failed := time.Now(), dial(t, c.led.addr), make(chan error, 1)
 	go func() { failed <- wire.Login(guesser, "reader", "a guess") }()
-	require.Eventually(t, func() bool { return c.led.Status().Security.FailedLogins == 1 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return c.led.Status().Security.FailedAuthentications == 1 }, patience, time.Millisecond)
 	require.Equal(t, http.StatusOK, get(passwordOf("reader")))
-	require.GreaterOrEqual(t, time.Since(began), c.led.current.broker.Limits.Timeouts.LoginDelay)
+	require.GreaterOrEqual(t, time.Since(began), c.led.current.broker.Limits.Timeouts.AuthDelay)
 	require.Error(t, <-failed)
 
 	require.NoError(t, c.root.SetPassword(t.Context(), "reader", "another password"))
@@ -286,7 +286,7 @@ func TestReplayedLogin(t *testing.T) {
 	require.NotContains(t, overheard.String(), passwordOf("root"))
 	p := c.login(c.led, "")
 	p.send(frameOf(overheard.Bytes()))
-	require.Equal(t, wire.TypeLoginResponse, p.frame().Type)
+	require.Equal(t, wire.TypeAuthResponse, p.frame().Type)
 	p.refused(wire.CodeUnauthenticated)
 }
 
@@ -324,24 +324,24 @@ func TestRights(t *testing.T) {
 		partition := c.partitions[topic]
 		cannotRead(reader, partition)
 		cannotWrite(writer, topic)
-		forbidden(reader, wire.BarrierRequest{Partition: partition}, wire.OffsetForTimeRequest{Partition: partition}, callOf(api.LookUpTopics, api.TopicLookup{Names: []string{topic}}))
+		forbidden(reader, wire.ReadIndexRequest{Partition: partition}, wire.OffsetForTimeRequest{Partition: partition}, callOf(api.LookUpTopics, api.TopicLookup{Names: []string{topic}}))
 	}
 	cannotRead(root, c.partitions[wire.UsersTopic])
 	cannotWrite(root, wire.UsersTopic)
 	requireCode(t, wire.CodeForbidden, fetch(reader, wire.WholeLog).Error)
-	forbidden(reader, wire.ReadRequest{}, wire.ProducerRequest{}, wire.SnapshotRequest{}, callOf(api.GetChain, api.GlobalOffset{}), callOf(api.Transfer, api.NodeID{}),
+	forbidden(reader, wire.ReadRequest{}, wire.ProducerRequest{}, wire.SnapshotRequest{}, callOf(api.GetHash, api.GlobalOffset{}), callOf(api.Transfer, api.NodeID{}),
 		callOf(api.ClaimBucket, api.BucketClaim{}),
 		callOf(api.RemoveNodes, api.NodeIDs{Nodes: []uint16{1}}), callOf(api.RaiseLevel, api.FormatLevel{Level: 1}),
 		callOf(api.AddNode, api.NewNode{Node: 2, Address: "127.0.0.1:1"}),
 		callOf(api.ChangeTopics, api.TopicChanges{Changes: []api.TopicChange{{Op: api.DeleteTopic, Name: "mine"}}}),
-		callOf(api.GrantRight, api.UserGrant{User: "reader", Grant: api.Grant{Right: api.RightAdmin, Pattern: "*"}}),
+		callOf(api.GrantPermission, api.UserGrant{User: "reader", Grant: api.Grant{Permission: api.PermissionAdmin, Pattern: "*"}}),
 		callOf(api.SetPassword, api.Password{User: "root", Credentials: scram.NewCredentials("mine now")}))
 	require.Len(t, reader.topics(api.TopicLookup{}).Topics, 1)
 
 	// Changes apply to open connections, and to new topics.
 	later := root.create("mind", 1)[0]
 	require.Zero(t, writer.appendTo(later, "v"))
-	require.NoError(t, c.root.Revoke(t.Context(), "writer", api.Grant{Right: api.RightWrite, Pattern: "mi*"}))
+	require.NoError(t, c.root.Revoke(t.Context(), "writer", api.Grant{Permission: api.PermissionWrite, Pattern: "mi*"}))
 	c.partitions["mind"] = later
 	cannotWrite(writer, "mind")
 	require.NoError(t, connect(t, c.led.addr, c.as("reader")).SetPassword(t.Context(), "reader", "another one"))
@@ -379,7 +379,7 @@ func TestHTTPRights(t *testing.T) {
 	}
 	get("", "", "/livez", http.StatusOK)
 	get("stranger", "", "/status", http.StatusUnauthorized)
-	require.Contains(t, get("writer", "", "/metrics", http.StatusOK), "zue_failed_logins_total 1\n")
+	require.Contains(t, get("writer", "", "/metrics", http.StatusOK), "zue_failed_authentications_total 1\n")
 	require.Contains(t, get("reader", "", records+"mine", http.StatusOK), "record of mine")
 	get("reader", "", records+"theirs", http.StatusForbidden)
 	get("writer", "", records+"mine", http.StatusForbidden)
@@ -388,7 +388,7 @@ func TestHTTPRights(t *testing.T) {
 	get("root", "", "/debug/pprof/", http.StatusOK)
 	get("root", "rebound.example", records+"mine", http.StatusForbidden) // DNS rebinding
 	c.eventually("the status of all nodes", func() error {
-		if body := get("reader", "", "/v1/cluster", http.StatusOK); strings.Count(body, `"login_required":true`) != 3 {
+		if body := get("reader", "", "/v1/cluster", http.StatusOK); strings.Count(body, `"authentication_required":true`) != 3 {
 			return errors.New(body)
 		}
 		return nil
@@ -411,13 +411,13 @@ func TestLostUsers(t *testing.T) {
 	c.nodes[0].start()
 	c.nodes[1].start()
 	c.eventually("a login", func() error { return wire.Login(dial(t, wiped.addr), "reader", passwordOf("reader")) })
-	require.FileExists(t, filepath.Join(wiped.dir, LoginRequiredFile))
+	require.FileExists(t, filepath.Join(wiped.dir, AuthRequiredFile))
 
 	// A log that was restored to a time before its users.
 	n := startCluster(t, 1).nodes[0]
 	n.dial().append("v")
 	n.stop()
-	writeFile(t, filepath.Join(n.dir, LoginRequiredFile), "")
+	writeFile(t, filepath.Join(n.dir, AuthRequiredFile), "")
 	n.start()
 	p = n.dial()
 	p.send(wire.ReadRequest{})
@@ -473,7 +473,7 @@ func TestChangeSecret(t *testing.T) {
 
 func TestConnectionsThatNeverLogIn(t *testing.T) {
 	// Not parallel: on a busy machine, its load would delay the heartbeats of all clusters in this process.
-	c := startSecure(t, 3, true, func(s *broker.Options) { s.Limits.Timeouts.Guest = time.Hour })
+	c := startSecure(t, 3, true, func(s *broker.Options) { s.Limits.Timeouts.Unauthenticated = time.Hour })
 	term, slow := c.led.Status().Cluster.Term, dial(t, c.led.addr)
 	require.NoError(t, slow.SetDeadline(time.Time{}))
 	var open sync.WaitGroup
@@ -489,7 +489,7 @@ func TestConnectionsThatNeverLogIn(t *testing.T) {
 			defer conn.Close()
 			switch i % 10 {
 			case 0:
-				_, _ = tls.Client(conn, &tls.Config{InsecureSkipVerify: true}).Write(wire.LoginRequest{Message: "n,,n=root,r=x"}.AppendTo(nil))
+				_, _ = tls.Client(conn, &tls.Config{InsecureSkipVerify: true}).Write(wire.AuthRequest{Message: "n,,n=root,r=x"}.AppendTo(nil))
 			case 1, 2, 3:
 				_, _ = conn.Write([]byte{0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc}) // the start of a handshake
 			}
@@ -497,7 +497,7 @@ func TestConnectionsThatNeverLogIn(t *testing.T) {
 		})
 		if i%1000 == 999 {
 			c.login(c.led, "writer").appendTo(c.partitions["mine"], "v")
-			require.LessOrEqual(t, c.led.Status().Security.Guests, 512)
+			require.LessOrEqual(t, c.led.Status().Security.UnauthenticatedConns, 512)
 		}
 	}
 	t.Cleanup(open.Wait)
@@ -511,12 +511,12 @@ func TestConnectionsThatNeverLogIn(t *testing.T) {
 func TestGuestTimeout(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	writeFile(t, filepath.Join(dir, LoginRequiredFile), "")
-	m := startSingle(t, harness.Listen(t).(Listener), dir, storage.Options{}, func(s *broker.Options) { s.Limits.Timeouts.Guest = 10 * time.Millisecond })
+	writeFile(t, filepath.Join(dir, AuthRequiredFile), "")
+	m := startSingle(t, harness.Listen(t).(Listener), dir, storage.Options{}, func(s *broker.Options) { s.Limits.Timeouts.Unauthenticated = 10 * time.Millisecond })
 	defer m.Stop(t.Context())
 	_, err := dial(t, m.Addr().String()).Read(make([]byte, 1))
 	require.ErrorIs(t, err, io.EOF)
-	require.Zero(t, m.Status().Security.Guests)
+	require.Zero(t, m.Status().Security.UnauthenticatedConns)
 }
 
 // exposedListener claims to listen on all addresses.

@@ -26,7 +26,7 @@ import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/tests/harness"
@@ -320,13 +320,13 @@ func TestShutdownWithSlowClient(t *testing.T) {
 func TestKindsOfErrors(t *testing.T) {
 	t.Parallel()
 	_, s, _ := start(t, storage.Options{})
-	for err, want := range map[error]fault.Kind{
-		&storage.OffsetError{}: fault.OutOfRange, errors.New("x"): fault.IO, storage.ErrTooLarge: fault.TooLarge,
-		errors.Join(&storage.CorruptionError{}, batch.ErrMalformed): fault.IO,
-		fmt.Errorf("x: %w", syscall.ENOSPC):                         fault.DiskFull,
-		fmt.Errorf("%w: %w", storage.ErrFailed, syscall.ENOSPC):     fault.IO, // the record may be in the log
+	for err, want := range map[error]errcode.Kind{
+		&storage.OffsetError{}: errcode.OutOfRange, errors.New("x"): errcode.IO, storage.ErrTooLarge: errcode.TooLarge,
+		errors.Join(&storage.CorruptionError{}, batch.ErrMalformed): errcode.IO,
+		fmt.Errorf("x: %w", syscall.ENOSPC):                         errcode.DiskFull,
+		fmt.Errorf("%w: %w", storage.ErrFailed, syscall.ENOSPC):     errcode.IO, // the record may be in the log
 	} {
-		require.Equal(t, want, fault.Of(s.broker.Fault(err)).Kind, err)
+		require.Equal(t, want, errcode.Of(s.broker.Error(err)).Kind, err)
 	}
 }
 

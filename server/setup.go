@@ -15,7 +15,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
@@ -78,7 +78,7 @@ func (t *Topic) Validate() error {
 func (s *Setup) empty() bool { return s.Admin == "" && len(s.Topics) == 0 }
 
 // transientFaults end when the cluster has a leader and a quorum.
-var transientFaults = []fault.Kind{fault.NotLeader, fault.NotEnoughReplicas, fault.QuorumFailed, fault.Timeout, fault.Overloaded}
+var transientFaults = []errcode.Kind{errcode.NotLeader, errcode.NotEnoughReplicas, errcode.QuorumFailed, errcode.Timeout, errcode.Overloaded}
 
 // setUp creates the user and the topics of the member's setup. After a fault that is not transient, it gives up and leaves a warning, so
 // that the node still serves the topics that exist.
@@ -86,7 +86,7 @@ func (in *instance) setUp() {
 	defer in.settingUp.Store(false)
 	for _, step := range []func(*broker.Caller) error{in.createAdmin, in.createTopics} {
 		err := in.trySetup(step)
-		for err != nil && slices.Contains(transientFaults, fault.Of(err).Kind) {
+		for err != nil && slices.Contains(transientFaults, errcode.Of(err).Kind) {
 			if limit.Sleep(in.broker.Limits.Stopping, setupPause) != nil {
 				return
 			}
@@ -104,7 +104,7 @@ func (in *instance) setUp() {
 func (in *instance) trySetup(step func(*broker.Caller) error) error {
 	system := in.broker.System()
 	defer system.Meter.Close()
-	if _, err := system.Barrier(0); err != nil {
+	if _, err := system.ReadIndex(0); err != nil {
 		return err
 	}
 	return step(&system)
@@ -123,7 +123,7 @@ func (in *instance) createAdmin(system *broker.Caller) error {
 	if err == nil {
 		return nil
 	}
-	if _, failed := system.Barrier(0); failed != nil {
+	if _, failed := system.ReadIndex(0); failed != nil {
 		return failed
 	}
 	if users, _ := system.AllUsers(); len(users) > 0 {
@@ -149,7 +149,7 @@ func (in *instance) createTopics(system *broker.Caller) (err error) {
 	for request := range slices.Chunk(changes, api.MaxTopics) {
 		_ = system.ChangeTopics(request, false) // each change has the error, too
 		for _, change := range request {
-			if err == nil && change.Err != nil && !errors.Is(change.Err, fault.TopicExists) {
+			if err == nil && change.Err != nil && !errors.Is(change.Err, errcode.TopicExists) {
 				err = fmt.Errorf("create topic %s: %w", change.Name, change.Err)
 			}
 		}

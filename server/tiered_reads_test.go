@@ -94,7 +94,7 @@ func newTieredTopic(t *testing.T, partitions, rounds, valueBytes int) tieredTopi
 	system := s.instance().broker.System()
 	for p := range int32(partitions) {
 		require.Eventually(t, func() bool {
-			start, _ := system.LocalStart(broker.Named("t", p))
+			start, _ := system.LocalLogStartOffset(broker.Named("t", p))
 			return start == uint64(rounds)
 		}, harness.Timeout, 10*time.Millisecond)
 	}

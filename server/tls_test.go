@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/internal/authority"
+	"github.com/zue-log/zue/internal/pki"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/auth"
@@ -28,14 +28,14 @@ func TestNodeCertificates(t *testing.T) {
 	t.Parallel()
 	c := startSecure(t, 1, true)
 	for name, test := range map[string]struct {
-		authority.Pair
+		pki.Pair
 		refusal string
 	}{
 		"node":               {c.ca.issue(true, time.Hour), ""},
-		"wrong authority":    {newAuthority(t).issue(true, time.Hour), "unknown authority"},
+		"wrong authority":    {newCA(t).issue(true, time.Hour), "unknown authority"},
 		"expired":            {c.ca.issue(true, -time.Minute), "expired"},
 		"client certificate": {c.ca.issue(false, time.Hour), "URI:zue:node"},
-		"no certificate":     {authority.Pair{}, "PEM"},
+		"no certificate":     {pki.Pair{}, "PEM"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			config := c.ca.trust()
@@ -71,11 +71,11 @@ func TestNodeCertificates(t *testing.T) {
 
 func TestServerCertificateAndReload(t *testing.T) {
 	t.Parallel()
-	ca, next, dir := newAuthority(t), newAuthority(t), t.TempDir()
+	ca, next, dir := newCA(t), newCA(t), t.TempDir()
 	files := ca.files(dir, ca.issue(false, -time.Minute))
 	files.CAFile = ""
 	n := startCluster(t, 1, func(o *MemberOptions) { o.TLS = files }).nodes[0]
-	try := func(trusted testAuthority) error {
+	try := func(trusted testCA) error {
 		c, err := client.Dial(t.Context(), []string{n.addr}, client.Options{TLS: trusted.trust()})
 		if err == nil {
 			c.Close()
@@ -94,7 +94,7 @@ func TestServerCertificateAndReload(t *testing.T) {
 
 func TestPlainTextBesideTLS(t *testing.T) {
 	t.Parallel()
-	ca := newAuthority(t)
+	ca := newCA(t)
 	var files TLSOptions
 	c := startCluster(t, 3, func(o *MemberOptions) { o.TLS = files })
 	files = ca.files(t.TempDir(), ca.issue(true, time.Hour))
@@ -159,7 +159,7 @@ func BenchmarkTLS(b *testing.B) {
 				if plain.whole(0); nodes > 1 {
 					plain = plain.leader()
 				}
-				require.NoError(b, secure.root.Grant(b.Context(), "writer", api.Grant{Right: api.RightWrite, Pattern: "default"}))
+				require.NoError(b, secure.root.Grant(b.Context(), "writer", api.Grant{Permission: api.PermissionWrite, Pattern: "default"}))
 				var conns [2][]net.Conn
 				for range load.clients {
 					conns[0], conns[1] = append(conns[0], dial(b, plain.addr)), append(conns[1], secure.login(secure.led, "writer").c)

@@ -14,7 +14,7 @@ import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/conn"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
@@ -47,24 +47,24 @@ func TestLoginByToken(t *testing.T) {
 
 	login, server := acceptedConn(t, follower)
 	users := follower.current.users
-	require.NoError(t, login.LoginToken(token))
-	require.False(t, login.Guest())
-	require.True(t, users.Authorize(ctx, &login.Identity).May(api.RightRead, "mine"))
-	require.False(t, users.Authorize(ctx, &login.Identity).May(api.RightRead, "theirs"))
+	require.NoError(t, login.AuthToken(token))
+	require.False(t, login.Unauthenticated())
+	require.True(t, users.Authorize(ctx, &login.Identity).Allows(api.PermissionRead, "mine"))
+	require.False(t, users.Authorize(ctx, &login.Identity).Allows(api.PermissionRead, "theirs"))
 	require.Zero(t, testing.AllocsPerRun(1000, func() { users.Authorize(ctx, &login.Identity) }))
 	caller := follower.current.broker.As(&login.Identity, new(limit.Meter))
-	require.ErrorIs(t, caller.ChangeUsers(auth.UserChange{Op: auth.UserCreateToken, Name: "reader"}), fault.ClusterForbidden)
+	require.ErrorIs(t, caller.ChangeUsers(auth.UserChange{Op: auth.UserCreateToken, Name: "reader"}), errcode.ClusterForbidden)
 
 	require.NoError(t, c.root.RevokeToken(ctx, "reader", id))
 	requireCode(t, wire.CodeUnknownUser, c.root.RevokeToken(ctx, "reader", id))
 	c.whole(c.led.Status().EndOffset)
 	require.ErrorContains(t, users.Authorize(ctx, &login.Identity).Err, "revoked")
 	for _, wrong := range []string{token, id, ""} {
-		require.ErrorIs(t, login.LoginToken(wrong), fault.Unauthenticated)
-		require.True(t, login.Guest())
+		require.ErrorIs(t, login.AuthToken(wrong), errcode.Unauthenticated)
+		require.True(t, login.Unauthenticated())
 		require.Empty(t, login.Identity.Name)
 	}
-	require.EqualValues(t, 3, server.Stats().FailedLogins)
+	require.EqualValues(t, 3, server.Stats().FailedAuthentications)
 
 	require.Len(t, c.logged(`"token created" user=reader token=`+id+" by=reader"), 1)
 	c.requireChange(`"token revoked" user=reader token=` + id)
@@ -80,8 +80,8 @@ func TestTokenExpires(t *testing.T) {
 	expires := time.Now().Add(2 * time.Second)
 	token, _, err := c.root.CreateToken(ctx, "reader", client.TokenOptions{Expires: expires})
 	require.NoError(t, err)
-	require.NoError(t, login.LoginToken(token))
+	require.NoError(t, login.AuthToken(token))
 	time.Sleep(time.Until(expires))
 	require.ErrorContains(t, c.led.current.users.Authorize(ctx, &login.Identity).Err, "expired")
-	require.ErrorIs(t, login.LoginToken(token), fault.Unauthenticated)
+	require.ErrorIs(t, login.AuthToken(token), errcode.Unauthenticated)
 }

@@ -131,7 +131,7 @@ func (p *peer) settings(name string) map[string]string {
 	require.Len(p.t, all, 18)
 	own := map[string]string{}
 	for _, set := range all {
-		if set.Own {
+		if set.Overridden {
 			own[set.Name] = set.Value
 		}
 	}
@@ -279,8 +279,8 @@ func TestPartitions(t *testing.T) {
 	require.Equal(t, []string{"first", "second", "a0", "third", "fourth", "b0", "a1", "a2", "a3", "fifth", "sixth"}, whole)
 
 	for partition, end := range map[uint32]uint64{0: 6, a[0]: 4, a[1]: 1, wire.WholeLog: 11} {
-		p.send(wire.BarrierRequest{Partition: partition})
-		b, err := wire.Parse[wire.BarrierResponse](p.frame().Payload)
+		p.send(wire.ReadIndexRequest{Partition: partition})
+		b, err := wire.Parse[wire.ReadIndexResponse](p.frame().Payload)
 		require.NoError(t, err)
 		require.Equal(t, end, b.End)
 	}
@@ -302,7 +302,7 @@ func TestPartitionErrors(t *testing.T) {
 		p.sendBatch(encoded(batch.CodecNone, "v").to(partition))
 		p.refused(wire.CodeUnknownTopic)
 		for _, m := range []message{
-			wire.BarrierRequest{Partition: partition}, wire.OffsetForTimeRequest{Partition: partition}, singleRecord{partition, ""},
+			wire.ReadIndexRequest{Partition: partition}, wire.OffsetForTimeRequest{Partition: partition}, singleRecord{partition, ""},
 		} {
 			p.send(m)
 			require.Equal(t, "unknown topic or partition", p.refused(wire.CodeUnknownTopic), "people do not know the numbers of partitions")
@@ -521,8 +521,8 @@ func TestClusterTopics(t *testing.T) {
 		require.Equal(t, wire.CodeNotLeader, r.Code)
 		require.Equal(t, led.addr, r.Leader)
 
-		q.send(wire.BarrierRequest{Partition: wire.WholeLog})
-		require.Equal(t, wire.TypeBarrierResponse, q.frame().Type)
+		q.send(wire.ReadIndexRequest{Partition: wire.WholeLog})
+		require.Equal(t, wire.TypeReadIndexResponse, q.frame().Type)
 		topic := q.topics(api.TopicLookup{Usage: true, Names: []string{"a"}}).Topics[0]
 		require.Equal(t, []api.TopicPartition{{Number: a[0]}, {Number: a[1], End: 1, Bytes: topic.Partitions[1].Bytes}}, topic.Partitions)
 		require.Equal(t, []string{"v"}, valuesOf(t, q.fetch(fetchOne{Partition: a[1], MinBytes: 1, WaitMillis: 10_000}), 0))
@@ -598,12 +598,12 @@ func TestIncompleteCatalog(t *testing.T) {
 	log, err := storage.Open(dir, storage.Options{ManualCommit: true})
 	require.NoError(t, err)
 	state := log.State()
-	state.Keep = log.LastPlace().Index + 1
+	state.Keep = log.LastPosition().Index + 1
 	require.NoError(t, errors.Join(log.SetState(state), log.Close()))
 	member, p = start()
 	t.Cleanup(func() { require.NoError(t, member.Stop(context.Background())) })
 	for _, m := range []message{
-		callOf(api.LookUpTopics, api.TopicLookup{}), callOf(api.LookUpTopics, api.TopicLookup{Names: []string{"a"}}), wire.BarrierRequest{Partition: 1},
+		callOf(api.LookUpTopics, api.TopicLookup{}), callOf(api.LookUpTopics, api.TopicLookup{Names: []string{"a"}}), wire.ReadIndexRequest{Partition: 1},
 		wire.OffsetForTimeRequest{Partition: 1}, wire.ReadRequest{},
 	} {
 		p.send(m)
@@ -625,7 +625,7 @@ func (p *peer) trim(topic string, partition int32, before uint64) uint64 {
 	require.Equal(p.t, wire.TypeCallResponse, f.Type, "%s", f.Payload)
 	m, err := api.TrimPartition.Result(f.Payload)
 	require.NoError(p.t, err)
-	return m.Start
+	return m.LogStartOffset
 }
 
 // Readers do not see trimmed records, although they are still on the disk.
@@ -755,7 +755,7 @@ func TestCompactedPartitions(t *testing.T) {
 	b := p.create("b", 2)
 	p.appendTo(b[0], "gone")
 	p.appendTo(b[1], "kept")
-	index := log.LastPlace().Index
+	index := log.LastPosition().Index
 	for range 2 * records {
 		p.append(value(0))
 	}

@@ -45,7 +45,7 @@ type group struct {
 	tables  bool  // it has entries of KindBatches
 	maxTime int64 // the largest timestamp in it
 	before  tail  // the log's tail before the group's first entry
-	after   Place
+	after   Position
 	newSize int64         // size of the segment that the group starts; 0: none
 	newSeed uint32        // the seed that this segment's header stores
 	done    chan struct{} // closed when err is final; nil if no caller waits for the group
@@ -556,7 +556,7 @@ func (l *Log) openGroup(size int64, span uint64) *group {
 	if !fits {
 		newSize = l.newSize(size)
 		newSeedValue = l.generateSeed()
-		l.tail = tail{place: before.place, kind: before.kind, pos: layout.SegmentHeaderSize, room: layout.Room(newSize), seed: layout.NewSeed(newSeedValue),
+		l.tail = tail{place: before.place, kind: before.kind, pos: layout.SegmentHeaderSize, room: layout.FreeSpace(newSize), seed: layout.NewSeed(newSeedValue),
 			start: before.place, created: l.opts.Executor.Now().UnixMilli(), unfilled: l.next.ready == nil || !l.next.ready.filled || l.next.ready.fileSize() != newSize}
 	}
 	g := l.queue.spare
@@ -593,7 +593,7 @@ func (l *Log) tooOld(created int64) bool {
 func (l *Log) generateSeed() uint32 {
 	var b [16]byte
 	binary.LittleEndian.PutUint64(b[:], uint64(l.opts.Executor.Now().UnixNano()))
-	binary.LittleEndian.PutUint64(b[8:], l.tail.place.Chain)
+	binary.LittleEndian.PutUint64(b[8:], l.tail.place.ChainHash)
 	return uint32(xxhash.Sum64(b[:]))
 }
 

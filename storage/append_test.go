@@ -183,7 +183,7 @@ func TestConcurrentWriteEntries(t *testing.T) {
 			case <-stop:
 				return
 			default:
-				if err := errors.Join(l.TruncatePrefix(l.LastPlace().Index+1), l.Sync()); err != nil {
+				if err := errors.Join(l.TruncatePrefix(l.LastPosition().Index+1), l.Sync()); err != nil {
 					t.Errorf("truncate or sync: %v", err)
 					return
 				}
@@ -204,7 +204,7 @@ func TestConcurrentWriteEntries(t *testing.T) {
 	}
 	close(stop)
 	wg.Wait()
-	require.EqualValues(t, 2*n, l.LastPlace().Index)
+	require.EqualValues(t, 2*n, l.LastPosition().Index)
 	require.NoError(t, l.WriteEntries(control(2*n+1, 1, strings.Repeat("long", 5000))))
 	require.NoError(t, l.Close())
 	require.ErrorIs(t, l.WriteEntries(control(2*n+2, 1, "")), ErrClosed)
@@ -219,8 +219,8 @@ func TestAppendEntries(t *testing.T) {
 	require.NoError(t, err)
 	require.EqualValues(t, 0, first)
 	require.EqualValues(t, 3, l.EndOffset())
-	last := l.LastPlace()
-	require.Equal(t, Place{Index: 4, Term: 4, Offset: 3, Chain: last.Chain}, last)
+	last := l.LastPosition()
+	require.Equal(t, Position{Index: 4, Term: 4, Offset: 3, ChainHash: last.ChainHash}, last)
 	require.Equal(t, []string{"a", "b", "c"}, []string{readValue(t, l, 0), readValue(t, l, 1), readValue(t, l, 2)})
 
 	damaged := data(5, 4, "x")
@@ -245,15 +245,15 @@ func TestAppendEntries(t *testing.T) {
 		_, err := l.AppendEntries(bad.entries...).Wait()
 		require.ErrorIs(t, err, bad.is, name)
 		require.ErrorIs(t, l.WriteEntries(bad.entries...), bad.is, name)
-		require.Equal(t, last, l.LastPlace(), name)
+		require.Equal(t, last, l.LastPosition(), name)
 	}
 	// Append uses the term of the last entry.
 	require.EqualValues(t, 3, appendValue(t, l, "d"))
-	require.EqualValues(t, 4, l.LastPlace().Term)
-	last = l.LastPlace()
+	require.EqualValues(t, 4, l.LastPosition().Term)
+	last = l.LastPosition()
 	require.NoError(t, l.Close())
 	l = open(t, dir, Options{})
-	require.Equal(t, last, l.LastPlace())
+	require.Equal(t, last, l.LastPosition())
 	require.NoError(t, l.Close())
 }
 
@@ -268,7 +268,7 @@ func TestSameEntriesSameChain(t *testing.T) {
 		b.AppendEntries(e)
 	}
 	require.NoError(t, b.Close())
-	require.Equal(t, a.LastPlace(), b.LastPlace())
+	require.Equal(t, a.LastPosition(), b.LastPosition())
 	require.NoError(t, a.Close())
 }
 
@@ -322,9 +322,9 @@ func TestLogOfControlEntries(t *testing.T) {
 	}
 	fill()
 	require.Greater(t, len(*l.segments.Load()), 5)
-	require.NoError(t, l.TruncatePrefix(l.LastPlace().Index+1))
+	require.NoError(t, l.TruncatePrefix(l.LastPosition().Index+1))
 	require.Len(t, *l.segments.Load(), 1)
-	first := l.FirstPlace()
+	first := l.FirstPosition()
 	require.Greater(t, first.Index, uint64(80))
 	it, err := l.Iterate(0)
 	require.NoError(t, err)
@@ -335,13 +335,13 @@ func TestLogOfControlEntries(t *testing.T) {
 	require.EqualValues(t, 1, appendValue(t, l, "b"))
 	require.True(t, it.Next(), "over segments without a record: %v", it.Err())
 	require.Equal(t, "b", string(it.Record().Value))
-	last := l.LastPlace()
+	last := l.LastPosition()
 	require.NoError(t, l.Close())
 
 	o.Executor = manual()
 	l = open(t, "d", o)
-	require.Equal(t, first, l.FirstPlace())
-	require.Equal(t, last, l.LastPlace())
+	require.Equal(t, first, l.FirstPosition())
+	require.Equal(t, last, l.LastPosition())
 	require.Equal(t, "a", readValue(t, l, 0))
 	require.Equal(t, "b", readValue(t, l, 1))
 	for i := first.Index + 1; i <= last.Index; i++ {
@@ -477,7 +477,7 @@ func TestReadOnly(t *testing.T) {
 		"set state":       one.SetState(State{}),
 		"truncate suffix": one.TruncateSuffix(1),
 		"truncate prefix": one.TruncatePrefix(50),
-		"reset":           one.Reset(Place{}, State{}),
+		"reset":           one.Reset(Position{}, State{}),
 	} {
 		require.ErrorIs(t, err, ErrReadOnly, name)
 	}
@@ -588,14 +588,14 @@ func TestPendingOfRejectedAppend(t *testing.T) {
 	<-p.Done()
 	_, err = p.Wait()
 	require.ErrorIs(t, err, batch.ErrMalformed)
-	require.Zero(t, l.LastPlace().Index)
+	require.Zero(t, l.LastPosition().Index)
 	require.NoError(t, l.Close())
 }
 
 // TestTooManyOffsetsStartSegment appends to a segment that has as many offsets as its index can store.
 func TestTooManyOffsetsStartSegment(t *testing.T) {
 	l := open(t, "d", Options{FS: vfs.NewMem(), Executor: manual(), SegmentBytes: MinSegmentBytes})
-	require.NoError(t, l.Reset(Place{Index: 5, Term: 1, Offset: 1 << 33}, State{}))
+	require.NoError(t, l.Reset(Position{Index: 5, Term: 1, Offset: 1 << 33}, State{}))
 	first := appendValue(t, l, "a")
 	l.tail.start.Offset = first + 2 - math.MaxUint32 // as if the segment started there
 	appendValue(t, l, "b")
@@ -611,9 +611,9 @@ func TestTooManyOffsetsStartSegment(t *testing.T) {
 // TestLargestOffsetAndIndex appends up to the largest offset and the largest index.
 func TestLargestOffsetAndIndex(t *testing.T) {
 	l := open(t, "d", Options{FS: vfs.NewMem(), Executor: manual(), SegmentBytes: MinSegmentBytes})
-	require.ErrorContains(t, l.Reset(Place{Index: 5, Term: 1, Offset: maxIndex + 1}, State{}), "larger than")
-	require.ErrorContains(t, l.Reset(Place{Index: maxIndex + 1, Term: 1, Offset: 7}, State{}), "larger than")
-	require.NoError(t, l.Reset(Place{Index: 5, Term: 1, Offset: maxIndex - 2}, State{}))
+	require.ErrorContains(t, l.Reset(Position{Index: 5, Term: 1, Offset: maxIndex + 1}, State{}), "larger than")
+	require.ErrorContains(t, l.Reset(Position{Index: maxIndex + 1, Term: 1, Offset: 7}, State{}), "larger than")
+	require.NoError(t, l.Reset(Position{Index: 5, Term: 1, Offset: maxIndex - 2}, State{}))
 	_, err := l.Append(Record{}, Record{}, Record{})
 	require.ErrorContains(t, err, "no more offsets")
 	require.EqualValues(t, maxIndex-2, appendValue(t, l, "a"))
@@ -621,7 +621,7 @@ func TestLargestOffsetAndIndex(t *testing.T) {
 	_, err = l.Append(Record{})
 	require.ErrorContains(t, err, "no more offsets")
 	require.Equal(t, "b", readValue(t, l, maxIndex-1))
-	require.NoError(t, l.Reset(Place{Index: maxIndex, Term: 1, Offset: 7}, State{}))
+	require.NoError(t, l.Reset(Position{Index: maxIndex, Term: 1, Offset: 7}, State{}))
 	_, err = l.Append(Record{})
 	require.ErrorContains(t, err, "no more offsets")
 	require.NoError(t, l.Close())

@@ -44,7 +44,7 @@ func batchesBody(parts ...part) []byte {
 // appendParts appends an entry of KindBatches.
 func appendParts(t testing.TB, l *Log, parts ...part) {
 	t.Helper()
-	p := l.LastPlace()
+	p := l.LastPosition()
 	require.NoError(t, l.WriteEntries(NewEntry(p.Index+1, max(p.Term, 1), KindBatches, batchesBody(parts...))))
 }
 
@@ -91,7 +91,7 @@ func TestBatchesEndData(t *testing.T) {
 		t.Helper()
 		_, err := l.Append(Record{Value: []byte("x")})
 		require.ErrorIs(t, err, ErrTopics)
-		p := l.LastPlace()
+		p := l.LastPosition()
 		require.ErrorIs(t, l.WriteEntries(NewEntry(p.Index+1, p.Term, KindData, batch.Append(nil, []Record{{}}, 1))), ErrTopics)
 	}
 	reopen := func() {
@@ -113,17 +113,17 @@ func TestBatchesEndData(t *testing.T) {
 	// Control entries remain when retention has removed all records. Then the state decides.
 	require.NoError(t, l.SetState(State{Topics: true}))
 	for range 40 {
-		last := l.LastPlace()
+		last := l.LastPosition()
 		require.NoError(t, l.WriteEntries(NewEntry(last.Index+1, last.Term, KindControl, make([]byte, 1000))))
 	}
 	ex.Advance(0)
-	require.NoError(t, l.TruncatePrefix(l.LastPlace().Index))
+	require.NoError(t, l.TruncatePrefix(l.LastPosition().Index))
 	require.Equal(t, l.FirstOffset(), l.EndOffset())
 	reopen()
 	_, err := l.Append(Record{})
 	require.ErrorIs(t, err, ErrTopics)
 
-	require.NoError(t, l.Reset(Place{Index: 9, Term: 1, Offset: 5}, State{}))
+	require.NoError(t, l.Reset(Position{Index: 9, Term: 1, Offset: 5}, State{}))
 	appendValue(t, l, "plain")
 	appendParts(t, l, part{1, 0, []string{"a"}})
 	refused()
@@ -148,7 +148,7 @@ func TestReadBatches(t *testing.T) {
 	}
 	divide := uint64(len(want))
 	for i := range 150 {
-		p := l.LastPlace()
+		p := l.LastPosition()
 		if i%20 == 7 {
 			require.NoError(t, l.WriteEntries(NewEntry(p.Index+1, 1, KindControl, batchesBody(part{1, 2, []string{"no record"}}))))
 			continue
@@ -246,14 +246,14 @@ func TestKeep(t *testing.T) {
 		appendParts(t, l, part{values: []string{string(make([]byte, 1000))}})
 	}
 	ex.Advance(0)
-	require.Zero(t, l.FirstPlace().Index, "topics have their own retention")
+	require.Zero(t, l.FirstPosition().Index, "topics have their own retention")
 	require.NoError(t, l.TruncatePrefix(90))
-	first := l.FirstPlace().Index + 1
+	first := l.FirstPosition().Index + 1
 	require.Greater(t, first, uint64(40))
 	require.LessOrEqual(t, first, uint64(60))
 
 	require.NoError(t, l.SetState(State{Keep: 60}))
 	require.NoError(t, l.TruncatePrefix(90))
-	require.Greater(t, l.FirstPlace().Index+1, uint64(60), "Keep has no effect without topics")
+	require.Greater(t, l.FirstPosition().Index+1, uint64(60), "Keep has no effect without topics")
 	require.NoError(t, l.Close())
 }

@@ -140,7 +140,7 @@ func BenchmarkConflict(b *testing.B) {
 			require.NoError(b, err)
 		}
 		start := time.Now()
-		require.NoError(b, l.TruncateSuffix(l.LastPlace().Index-2))
+		require.NoError(b, l.TruncateSuffix(l.LastPosition().Index-2))
 		cut += time.Since(start)
 		start = time.Now()
 		_, err := l.Append(Record{Value: value})

@@ -41,7 +41,7 @@ func (l *changingLog) write(r *rand.Rand, ends *[5]uint64, value func(uint32, ui
 			ends[p]++
 		}
 	}
-	return l.WriteEntries(NewEntry(l.LastPlace().Index+1, l.term, KindBatches, batchesBody(parts...)))
+	return l.WriteEntries(NewEntry(l.LastPosition().Index+1, l.term, KindBatches, batchesBody(parts...)))
 }
 
 // grow commits an entry. Sometimes it first writes others, and truncates them.
@@ -166,7 +166,7 @@ func TestReadsDuringAllChanges(t *testing.T) {
 	for range 3 {
 		l.Log = open(t, dir, Options{FS: vfs.OS{}, Executor: ex, ManualCommit: true, Sync: SyncNever(), SegmentBytes: MinSegmentBytes,
 			IndexInterval: 256, MappedSegments: 1, summarySizes: tinySummaries})
-		require.NoError(t, l.Commit(l.LastPlace().Index))
+		require.NoError(t, l.Commit(l.LastPosition().Index))
 		var stop atomic.Bool
 		var all sync.WaitGroup
 		repeat := func(do func(*rand.Rand) error) {

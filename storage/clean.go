@@ -14,9 +14,9 @@ import (
 
 // Segment describes a sealed segment.
 type Segment struct {
-	Before Place // the place before its first entry
-	Last   Place // the place after its last entry
-	Bytes  int64 // size of its entries, with their headers
+	Before Position // the place before its first entry
+	Last   Position // the place after its last entry
+	Bytes  int64    // size of its entries, with their headers
 	// Cleaned says that entries, batches and records may be missing: see [Log.Clean].
 	Cleaned bool
 	// Age is the time since the segment was created; a cleaned segment has the age of the newest segment that it replaces. It is
@@ -60,7 +60,7 @@ func (l *Log) sealedSegments() []*segment {
 }
 
 // describe returns the Segment for s, which ends at last.
-func (s *segment) describe(last Place, now time.Time) Segment {
+func (s *segment) describe(last Position, now time.Time) Segment {
 	age := time.Duration(now.UnixMilli()-s.created) * time.Millisecond
 	return Segment{Before: s.before, Last: last, Bytes: s.end.Load() - layout.SegmentHeaderSize, Cleaned: s.cleaned, Age: age}
 }
@@ -81,7 +81,7 @@ type KeepFunc func(index uint64, row batch.Row, body []byte) ([]byte, error)
 //
 // The other records keep their offsets. [Log.Read] returns ErrNoRecord for the offset of a removed record, and all
 // methods that return several records skip it. Methods that find entries by their indexes see only those after the
-// newest cleaned segment: see [Log.FirstPlace].
+// newest cleaned segment: see [Log.FirstPosition].
 //
 // Clean reads and writes sequentially. It verifies what it reads. keep may wait, to limit the load on the disk. Appends
 // and reads do not wait for keep, and leases stay valid. Retention, [Log.Verify], [Log.Repair] and other calls of Clean
@@ -205,13 +205,13 @@ func (c *cleaning) copyAll(old []*segment) error {
 const maxRetired = 64
 
 // copy copies the entries of s that remain. It returns the place after the last entry.
-func (c *cleaning) copy(s *segment) (Place, error) {
+func (c *cleaning) copy(s *segment) (Position, error) {
 	if err := s.pin(); errors.Is(err, errGone) {
 		if s = c.log.copyOf(s); s == nil {
-			return Place{}, fmt.Errorf("%w any more", ErrNotSealed)
+			return Position{}, fmt.Errorf("%w any more", ErrNotSealed)
 		}
 	} else if err != nil {
-		return Place{}, err
+		return Position{}, err
 	}
 	if len(c.held) < maxRetired {
 		c.held = append(c.held, s)

@@ -34,7 +34,7 @@ func BenchmarkClean(b *testing.B) {
 					require.NoError(b, w.Discard())
 					b.SetBytes(int64(l.Metrics().Bytes))
 					b.StartTimer()
-					require.NoError(b, l.Clean(0, l.LastPlace().Index, func(index uint64, _ batch.Row, body []byte) ([]byte, error) {
+					require.NoError(b, l.Clean(0, l.LastPosition().Index, func(index uint64, _ batch.Row, body []byte) ([]byte, error) {
 						if index%every == 0 {
 							return body, nil
 						}

@@ -71,14 +71,14 @@ func TestCleanWhileInUse(t *testing.T) {
 			return err
 		})
 	}
-	run(20, func(*rand.Rand) error { return l.TruncatePrefix(l.LastPlace().Index / 4) })
+	run(20, func(*rand.Rand) error { return l.TruncatePrefix(l.LastPosition().Index / 4) })
 	run(21, func(*rand.Rand) error {
 		report, err := l.Verify(t.Context(), nil)
 		assert.Empty(t, report.Damage)
 		return err
 	})
 	run(22, func(rng *rand.Rand) error {
-		err := l.Repair(1+rng.Uint64N(l.LastPlace().Index+1), nil)
+		err := l.Repair(1+rng.Uint64N(l.LastPosition().Index+1), nil)
 		if errors.Is(err, ErrNoEntry) {
 			return nil
 		}

@@ -27,7 +27,7 @@ func logWith(t *testing.T, disk *vfs.Mem, n int) *Log {
 // contents returns the place at the end of the log, and all its records.
 func contents(t *testing.T, l *Log) string {
 	t.Helper()
-	out := fmt.Sprintf("%+v\n", l.LastPlace())
+	out := fmt.Sprintf("%+v\n", l.LastPosition())
 	it, err := l.Iterate(l.FirstOffset())
 	require.NoError(t, err)
 	defer it.Close()
@@ -53,7 +53,7 @@ func TestCrashWhileCleaning(t *testing.T) {
 		}
 		return err
 	}
-	all := source.LastPlace()
+	all := source.LastPosition()
 	changes := map[string]func(l *Log) error{
 		"clean": func(l *Log) error {
 			s := l.Sealed()
@@ -73,7 +73,7 @@ func TestCrashWhileCleaning(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			if err = receive(w, l.LastPlace().Index, all.Index); err == nil {
+			if err = receive(w, l.LastPosition().Index, all.Index); err == nil {
 				return w.Finish(all)
 			}
 			require.NoError(t, w.Discard())

@@ -111,7 +111,7 @@ func TestReplaceDamagedSegment(t *testing.T) {
 	_, err = l.Damaged(damage)
 	var below *IndexError
 	require.ErrorAs(t, err, &below)
-	require.Equal(t, IndexError{Index: 1, First: last.Index + 1, Last: l.LastPlace().Index}, *below)
+	require.Equal(t, IndexError{Index: 1, First: last.Index + 1, Last: l.LastPosition().Index}, *below)
 	report, err := l.Verify(t.Context(), nil)
 	require.NoError(t, err)
 	require.Len(t, report.Damage, 1)

@@ -74,7 +74,7 @@ func compareGlobal(r cleanRecord, global uint64) int {
 
 // append appends an entry with random records.
 func (m *cleanModel) append(l *Log) {
-	p := l.LastPlace()
+	p := l.LastPosition()
 	if m.rng.IntN(5) == 0 {
 		require.NoError(m.t, l.WriteEntries(control(p.Index+1, max(p.Term, 1)+m.rng.Uint64N(2), "control")))
 		return
@@ -309,10 +309,10 @@ func (m *cleanModel) copy(l *Log) *Log {
 	o := l.opts
 	o.FS = vfs.NewMem()
 	c := open(m.t, "d", o)
-	for end := l.LastPlace(); c.LastPlace() != end; {
+	for end := l.LastPosition(); c.LastPosition() != end; {
 		w, err := c.Extend()
 		require.NoError(m.t, err)
-		at, upto := c.LastPlace().Index, Place{}
+		at, upto := c.LastPosition().Index, Position{}
 		for n := 1 + m.rng.IntN(10); (n > 0 || upto.Index == 0) && at < end.Index; n-- {
 			s := m.send(l, at, end.Index)
 			require.NoError(m.t, w.Add(&s))
@@ -325,8 +325,8 @@ func (m *cleanModel) copy(l *Log) *Log {
 			continue
 		}
 		require.NoError(m.t, w.Finish(upto))
-		require.Equal(m.t, upto, c.LastPlace())
-		require.Equal(m.t, upto, c.FirstPlace())
+		require.Equal(m.t, upto, c.LastPosition())
+		require.Equal(m.t, upto, c.FirstPosition())
 	}
 	m.live = m.from(l.FirstOffset()) // the copy has a gap there
 	m.check(c)
@@ -336,7 +336,7 @@ func (m *cleanModel) copy(l *Log) *Log {
 // replace replaces a segment before the base by a copy of what it stores.
 func (m *cleanModel) replace(l *Log) {
 	m.t.Helper()
-	base := l.FirstPlace().Index
+	base := l.FirstPosition().Index
 	if len(l.Sealed()) == 0 || l.Sealed()[0].Last.Index > base {
 		return
 	}
@@ -374,14 +374,14 @@ func TestCleanModel(t *testing.T) {
 				case n < 90:
 					require.NoError(t, m.clean(l))
 				case n < 92:
-					base, last := l.FirstPlace(), l.LastPlace()
-					if p, err := l.PlaceAfter(base.Index + rng.Uint64N(last.Index-base.Index+1)); !m.topics {
+					base, last := l.FirstPosition(), l.LastPosition()
+					if p, err := l.PositionAfter(base.Index + rng.Uint64N(last.Index-base.Index+1)); !m.topics {
 						require.NoError(t, err)
 						require.NoError(t, l.TruncateSuffix(p.Index))
 						m.live = m.live[:len(m.live)-len(m.from(p.Offset))]
 					}
 				case n < 94:
-					require.NoError(t, l.TruncatePrefix(rng.Uint64N(l.LastPlace().Index+1)))
+					require.NoError(t, l.TruncatePrefix(rng.Uint64N(l.LastPosition().Index+1)))
 				case n < 96:
 					report, err := l.Verify(t.Context(), nil)
 					require.NoError(t, err)
@@ -390,7 +390,7 @@ func TestCleanModel(t *testing.T) {
 					m.replace(l)
 				case n < 97 && len(l.Sealed()) > 0:
 					first := l.Sealed()[0].Before.Index
-					require.NoError(t, l.Repair(first+1+rng.Uint64N(l.LastPlace().Index-first), nil))
+					require.NoError(t, l.Repair(first+1+rng.Uint64N(l.LastPosition().Index-first), nil))
 				case n < 98:
 					copied := m.copy(l)
 					if rng.IntN(2) == 0 {
@@ -400,7 +400,7 @@ func TestCleanModel(t *testing.T) {
 					}
 					require.NoError(t, copied.Close())
 				default:
-					was := l.LastPlace()
+					was := l.LastPosition()
 					switch rng.IntN(3) {
 					case 0:
 						require.NoError(t, l.Close())
@@ -419,7 +419,7 @@ func TestCleanModel(t *testing.T) {
 						require.Empty(t, report.Damage)
 					}
 					l = open(t, "d", o)
-					require.Equal(t, was, l.LastPlace())
+					require.Equal(t, was, l.LastPosition())
 				}
 			}
 			m.check(l)
@@ -440,7 +440,7 @@ func TestCleanRefuses(t *testing.T) {
 	last := sealed[1].Last
 	all := func(_ uint64, _ batch.Row, body []byte) ([]byte, error) { return body, nil }
 	require.ErrorContains(t, l.Clean(0, last.Index, all), "only entries up to 0 are committed")
-	require.NoError(t, l.Commit(l.LastPlace().Index))
+	require.NoError(t, l.Commit(l.LastPosition().Index))
 	require.NoError(t, l.SetState(State{Keep: last.Index}))
 	require.ErrorContains(t, l.Clean(0, last.Index, all), "replication needs")
 	require.NoError(t, l.SetState(State{Keep: last.Index + 1}))
@@ -460,7 +460,7 @@ func TestCleanRefuses(t *testing.T) {
 	checkAll(t, l, 150)
 	require.NoError(t, l.Clean(0, last.Index, all))
 	checkAll(t, l, 150)
-	require.Equal(t, last, l.FirstPlace())
+	require.Equal(t, last, l.FirstPosition())
 	require.Equal(t, last, l.Starts()[0])
 	requireNoEntry(t, l, last.Index-1, IndexError{Index: last.Index - 1, First: last.Index + 1, Last: 150})
 	require.ErrorIs(t, l.TruncateSuffix(last.Index-1), ErrCommitted)
@@ -481,7 +481,7 @@ func TestGapRowsAreRefused(t *testing.T) {
 	l := open(t, "d", Options{FS: vfs.NewMem()})
 	e := Entry{Index: 1, Term: 1, Kind: KindBatches, Body: body, Checksum: sum, Born: sum}
 	require.ErrorIs(t, l.WriteEntries(e), batch.ErrMalformed)
-	require.Zero(t, l.LastPlace())
+	require.Zero(t, l.LastPosition())
 	require.NoError(t, l.Close())
 }
 
@@ -512,7 +512,7 @@ func TestSegmentWriterMisuse(t *testing.T) {
 	require.ErrorIs(t, w.Add(good), errFinished)
 	require.ErrorIs(t, w.Finish(good.Upto), errFinished)
 	require.NoError(t, w.Discard())
-	require.EqualValues(t, 21, l.LastPlace().Index)
+	require.EqualValues(t, 21, l.LastPosition().Index)
 
 	w, err = l.Extend()
 	require.NoError(t, err)
@@ -530,7 +530,7 @@ func TestSegmentWriterMisuse(t *testing.T) {
 // TestExtendBeyondGap copies a log that starts more than 2^32 offsets after the end of the copy.
 func TestExtendBeyondGap(t *testing.T) {
 	source := open(t, "d", Options{FS: vfs.NewMem(), Executor: manual()})
-	origin := Place{Index: 1 << 40, Term: 3, Offset: 1 << 41, Chain: 5}
+	origin := Position{Index: 1 << 40, Term: 3, Offset: 1 << 41, ChainHash: 5}
 	require.NoError(t, source.Reset(origin, State{}))
 	appendValue(t, source, "a")
 	disk := vfs.NewMem()
@@ -551,7 +551,7 @@ func TestExtendBeyondGap(t *testing.T) {
 	require.NoError(t, w.Finish(s.Upto))
 	lease.Release()
 	for range 2 {
-		require.Equal(t, source.LastPlace(), l.LastPlace())
+		require.Equal(t, source.LastPosition(), l.LastPosition())
 		require.Equal(t, "a", readValue(t, l, origin.Offset))
 		_, _, err = l.Read(1 << 40)
 		require.ErrorIs(t, err, ErrNoRecord)

@@ -21,12 +21,12 @@ type cleanedWriter struct {
 	s    *segment // not mapped yet; its index is on the heap
 	buf  []byte   // the last bytes before pos, which are not written yet
 	pos  int64    // position of the next entry
-	at   Place    // after the last entry
+	at   Position // after the last entry
 	rows *liveRows
 }
 
 // newCleaned creates the file of a segment that starts after the place before. The caller must call finish, or discard the segment.
-func (l *Log) newCleaned(before Place, created int64, seed uint32) (*cleanedWriter, error) {
+func (l *Log) newCleaned(before Position, created int64, seed uint32) (*cleanedWriter, error) {
 	path := l.tempName()
 	f, err := l.fs.Create(path)
 	if err != nil {
@@ -52,7 +52,7 @@ func (l *Log) seedAfter(s *segment) uint32 {
 
 // fits returns an error that wraps ErrTooLarge unless the segment has room for size more bytes of entries, and for a
 // place p after them. Indexes have 32 bits for a position, and for an index or offset relative to the segment's first.
-func (w *cleanedWriter) fits(size int64, p Place) error {
+func (w *cleanedWriter) fits(size int64, p Position) error {
 	before, end := &w.s.before, w.pos+size
 	if end <= math.MaxUint32-2*layout.FooterSize && max(p.Index-before.Index, p.Offset-before.Offset) <= math.MaxUint32 {
 		return nil
@@ -102,7 +102,7 @@ func (w *cleanedWriter) flush() error {
 
 // finish writes the rest of the segment, which ends at last, and its index. All but the names is durable afterwards.
 // After ErrTooLarge, nothing has changed; after other errors, the caller must discard the segment.
-func (w *cleanedWriter) finish(last Place) (*segment, error) {
+func (w *cleanedWriter) finish(last Position) (*segment, error) {
 	s := w.s
 	if w.pos > layout.SegmentHeaderSize { // an empty segment may be longer, since its index has no points
 		if err := w.fits(0, last); err != nil {
@@ -254,7 +254,7 @@ func (l *Log) swap(old []*segment, s *segment, adds bool, resume func()) (files 
 	}
 	segments := *l.segments.Load()
 	i := positionOf(segments, s.first())
-	l.raiseBase(new(Place(s.last)))
+	l.raiseBase(new(Position(s.last)))
 	l.publish(slices.Concat(segments[:i], []*segment{s}, segments[i+len(old):]))
 	if slices.Contains(old, l.active) {
 		l.active = s

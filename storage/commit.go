@@ -203,7 +203,7 @@ func (l *Log) showCommitted() error {
 	p := l.written
 	if index != p.Index {
 		var err error
-		if p, err = l.PlaceAfter(index); err != nil {
+		if p, err = l.PositionAfter(index); err != nil {
 			return fmt.Errorf("show committed entries: %w", err)
 		}
 	}

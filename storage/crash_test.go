@@ -207,7 +207,7 @@ func (r *crashRun) stop() {
 func (r *crashRun) check() {
 	defer r.read()()
 	if r.o.ManualCommit {
-		require.NoError(r.t, r.l.Commit(r.l.LastPlace().Index))
+		require.NoError(r.t, r.l.Commit(r.l.LastPosition().Index))
 	}
 	first, end := int(r.l.FirstOffset()), int(r.l.EndOffset())
 	r.logf("opened: %d to %d; model: %d, durable %d, %d to %d; %+v", first, end, r.base, r.durable, r.first, r.end(), r.l.Recovery())
@@ -396,12 +396,12 @@ func (r *crashRun) commit() error {
 	if !r.o.ManualCommit {
 		return nil
 	}
-	return r.l.Commit(r.l.LastPlace().Index)
+	return r.l.Commit(r.l.LastPosition().Index)
 }
 
 func (r *crashRun) append() error {
 	records, values := r.records()
-	if p := r.l.LastPlace(); r.topics {
+	if p := r.l.LastPosition(); r.topics {
 		return r.appended(values, p.Offset, r.l.WriteEntries(r.entry(p.Index+1, p.Term+1, p.Offset, records)))
 	}
 	if r.rng.IntN(3) > 0 {
@@ -438,7 +438,7 @@ func (r *crashRun) appendMany() error {
 		require.LessOrEqual(r.t, before, r.end())
 		return failed
 	}
-	p := r.l.LastPlace()
+	p := r.l.LastPosition()
 	var entries []Entry
 	var values []string
 	for i := range n {
@@ -459,15 +459,15 @@ func (r *crashRun) appendMany() error {
 	}
 	if err != nil && !errors.Is(err, ErrFailed) {
 		require.True(r.t, r.fired, "append: %v", err)
-		require.Equal(r.t, p, r.l.LastPlace(), "all of them, or none")
+		require.Equal(r.t, p, r.l.LastPosition(), "all of them, or none")
 		return nil
 	}
 	return r.appended(values, first, err)
 }
 
 func (r *crashRun) truncateSuffix() error {
-	last := r.l.LastPlace()
-	begin := r.l.FirstPlace().Index
+	last := r.l.LastPosition()
+	begin := r.l.FirstPosition().Index
 	if r.o.ManualCommit {
 		begin = r.l.Metrics().CommittedIndex
 		if begin > 0 {
@@ -478,7 +478,7 @@ func (r *crashRun) truncateSuffix() error {
 	}
 	index := begin + r.rng.Uint64N(last.Index-begin+1)
 	done := r.read()
-	p, err := r.l.PlaceAfter(index)
+	p, err := r.l.PositionAfter(index)
 	done()
 	require.NoError(r.t, err)
 	err = r.l.TruncateSuffix(index)
@@ -488,15 +488,15 @@ func (r *crashRun) truncateSuffix() error {
 		require.True(r.t, r.fired, "truncate suffix: %v", err)
 		return err
 	}
-	require.Equal(r.t, p, r.l.LastPlace())
+	require.Equal(r.t, p, r.l.LastPosition())
 	r.values = r.values[:int(p.Offset)-r.base]
 	return nil
 }
 
 func (r *crashRun) truncatePrefix() error {
-	first, last := r.l.FirstPlace(), r.l.LastPlace()
+	first, last := r.l.FirstPosition(), r.l.LastPosition()
 	done := r.read()
-	p, err := r.l.PlaceAfter(first.Index + r.rng.Uint64N(last.Index-first.Index+1))
+	p, err := r.l.PositionAfter(first.Index + r.rng.Uint64N(last.Index-first.Index+1))
 	done()
 	require.NoError(r.t, err)
 	r.asked = max(r.asked, int(p.Offset))
@@ -513,8 +513,8 @@ func (r *crashRun) truncatePrefix() error {
 }
 
 func (r *crashRun) reset() error {
-	p := r.l.LastPlace()
-	p = Place{Index: p.Index + 100, Term: p.Term + 1, Offset: uint64(r.end()) + 1000, Chain: r.rng.Uint64()}
+	p := r.l.LastPosition()
+	p = Position{Index: p.Index + 100, Term: p.Term + 1, Offset: uint64(r.end()) + 1000, ChainHash: r.rng.Uint64()}
 	r.resets = append(r.resets, int(p.Offset))
 	user := fmt.Sprint(r.rng.Uint64())
 	r.user = append(r.user, user)
@@ -531,7 +531,7 @@ func (r *crashRun) reset() error {
 
 // repair replaces some entries with themselves, or rebuilds an index.
 func (r *crashRun) repair() error {
-	first, last := r.l.FirstPlace().Index+1, r.l.LastPlace().Index
+	first, last := r.l.FirstPosition().Index+1, r.l.LastPosition().Index
 	if last < first {
 		return nil
 	}

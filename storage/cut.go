@@ -68,7 +68,7 @@ func (r *recovering) saveCuts(i int, used int64) error {
 }
 
 // saveCut copies the bytes of s from pos on to a cut file. before is the end of the entry that precedes them.
-func (r *recovering) saveCut(s *segment, pos int64, before Place) error {
+func (r *recovering) saveCut(s *segment, pos int64, before Position) error {
 	data := s.b[pos:r.endOfData(s, pos)]
 	name := fmt.Sprintf(cutNameFormat, before.Offset, xxhash.Sum64(data))
 	header := s.ownHeader()

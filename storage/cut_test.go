@@ -113,7 +113,7 @@ func TestKilledReplicaKeepsItsDamagedLastEntry(t *testing.T) {
 		require.NoError(t, err)
 	}
 	killAndDamage(t, disk)
-	require.EqualValues(t, 2, open(t, "log", o).LastPlace().Index)
+	require.EqualValues(t, 2, open(t, "log", o).LastPosition().Index)
 }
 
 // The state file of a log with a later start declares all segments obsolete.

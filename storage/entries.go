@@ -18,7 +18,7 @@ var ErrNoEntry = errors.New("entry is not in the log")
 // IndexError reports an entry that the log does not have.
 type IndexError struct {
 	Index uint64 // the index that was asked for
-	First uint64 // index of the first entry after the base (see [Log.FirstPlace]), or of the next one if there is none
+	First uint64 // index of the first entry after the base (see [Log.FirstPosition]), or of the next one if there is none
 	Last  uint64 // index of the last entry written; First-1 if there is none after the base
 }
 
@@ -94,14 +94,14 @@ func (l *Log) ReadHeaders(dst []Header, first, last uint64, maxBytes int) ([]Hea
 	return out, err
 }
 
-// Starts returns the place at which each segment after the base (see [Log.FirstPlace]) starts, oldest first. Retention,
+// Starts returns the place at which each segment after the base (see [Log.FirstPosition]) starts, oldest first. Retention,
 // [Log.TruncatePrefix] and [Log.Clean] can only move the base to one of these places, or to the start of a later
 // segment. So a caller that keeps data for each possible base, such as the membership at that index, can delete the
 // rest. Starts returns an empty slice if there is no such segment.
-func (l *Log) Starts() []Place {
+func (l *Log) Starts() []Position {
 	segments := *l.segments.Load()
 	base := l.base.Load().Index
-	starts := make([]Place, 0, len(segments))
+	starts := make([]Position, 0, len(segments))
 	for _, s := range segments {
 		if s.before.Index >= base {
 			starts = append(starts, s.before)
@@ -112,39 +112,39 @@ func (l *Log) Starts() []Place {
 
 // StartFrom returns the first of [Log.Starts] whose index is at least index, without visiting all of them. It returns false if
 // no such start exists.
-func (l *Log) StartFrom(index uint64) (Place, bool) {
+func (l *Log) StartFrom(index uint64) (Position, bool) {
 	segments := *l.segments.Load()
 	if i := positionOf(segments, max(index, l.base.Load().Index)) + 1; i < len(segments) {
 		return segments[i].before, true
 	}
-	return Place{}, false
+	return Position{}, false
 }
 
-// PlaceAfter returns the place after the entry with this index: the entry's index, term and chain, and the next offset.
-// The entry may be written but not yet visible to readers, or the last one before the base: see [Log.FirstPlace].
-// PlaceAfter reads and verifies only the entry's header.
+// PositionAfter returns the place after the entry with this index: the entry's index, term and chain, and the next offset.
+// The entry may be written but not yet visible to readers, or the last one before the base: see [Log.FirstPosition].
+// PositionAfter reads and verifies only the entry's header.
 //
 // Errors: *IndexError if the log has no such entry; *CorruptionError; *FaultError; ErrClosed.
-func (l *Log) PlaceAfter(index uint64) (Place, error) {
-	var p Place
+func (l *Log) PositionAfter(index uint64) (Position, error) {
+	var p Position
 	s, err := l.consistent(func() (s *segment, err error) {
-		p, s, err = l.placeAfter(index)
+		p, s, err = l.positionAfter(index)
 		return s, err
 	})
 	if err != nil {
-		return Place{}, l.entryError(index, s, err)
+		return Position{}, l.entryError(index, s, err)
 	}
 	Lease{s}.Release()
 	return p, nil
 }
 
-func (l *Log) placeAfter(index uint64) (p Place, s *segment, err error) {
+func (l *Log) positionAfter(index uint64) (p Position, s *segment, err error) {
 	s, err = l.holderOf(index)
 	if base := l.base.Load(); base.Index == index && !errors.Is(err, ErrClosed) {
 		return *base, s, nil
 	}
 	if err != nil {
-		return Place{}, nil, err
+		return Position{}, nil, err
 	}
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	_, h, err := s.locateIndex(index, s.end.Load())

@@ -20,8 +20,8 @@ func TestEntriesModel(t *testing.T) {
 		rng := rand.New(rand.NewPCG(seed, 3))
 		o := Options{Sync: SyncNever(), SegmentBytes: MinSegmentBytes << (2 * (seed % 3)), IndexInterval: 64 << (3 * (seed / 2)), ManualCommit: seed%2 == 1}
 		l := open(t, t.TempDir(), o)
-		origin := Place{Index: 0}
-		p, err := l.PlaceAfter(0)
+		origin := Position{Index: 0}
+		p, err := l.PositionAfter(0)
 		require.NoError(t, err)
 		require.Equal(t, origin, p)
 		requireNoEntry(t, l, 1, IndexError{Index: 1, First: 1, Last: 0})
@@ -30,9 +30,9 @@ func TestEntriesModel(t *testing.T) {
 		m.fill(t, l, rng, 200)
 		for i, want := range m.entries {
 			index := uint64(i + 1)
-			p, err := l.PlaceAfter(index)
+			p, err := l.PositionAfter(index)
 			require.NoError(t, err)
-			require.Equal(t, Place{Index: index, Term: want.Term, Offset: want.Offset + uint64(want.Span), Chain: want.Chain}, p)
+			require.Equal(t, Position{Index: index, Term: want.Term, Offset: want.Offset + uint64(want.Span), ChainHash: want.ChainHash}, p)
 			maxBytes := rng.IntN(20_000)
 			prefix := []Entry{{Index: 77}}
 			last := index + rng.Uint64N(20)
@@ -60,10 +60,10 @@ func TestEntriesModel(t *testing.T) {
 		requireNoEntry(t, l, n+1, IndexError{Index: n + 1, First: 1, Last: n})
 		requireNoEntry(t, l, n+1<<40, IndexError{Index: n + 1<<40, First: 1, Last: n})
 
-		require.NoError(t, l.Reset(Place{Index: 500, Term: 3, Offset: 1000, Chain: 9}, State{}))
-		p, err = l.PlaceAfter(500)
+		require.NoError(t, l.Reset(Position{Index: 500, Term: 3, Offset: 1000, ChainHash: 9}, State{}))
+		p, err = l.PositionAfter(500)
 		require.NoError(t, err)
-		require.Equal(t, Place{Index: 500, Term: 3, Offset: 1000, Chain: 9}, p)
+		require.Equal(t, Position{Index: 500, Term: 3, Offset: 1000, ChainHash: 9}, p)
 		requireNoEntry(t, l, 5, IndexError{Index: 5, First: 501, Last: 500})
 		require.NoError(t, l.Close())
 		_, _, err = l.ReadEntries(nil, 501, 501, 0)
@@ -151,8 +151,8 @@ func (m *model) requireEntries(t *testing.T, i int, got []Entry, maxBytes int) {
 	total := 0
 	for k, e := range got {
 		want := m.entries[i+k]
-		require.LessOrEqual(t, e.Mark, e.Index)
-		want.Mark = e.Mark
+		require.LessOrEqual(t, e.DurableIndex, e.Index)
+		want.DurableIndex = e.DurableIndex
 		require.Equal(t, len(want.Body), len(e.Body))
 		require.Equal(t, string(want.Body), string(e.Body))
 		want.Body, e.Body = nil, nil
@@ -171,7 +171,7 @@ func requireNoEntry(t *testing.T, l *Log, index uint64, want IndexError) {
 	require.Equal(t, want, *missing)
 	require.Len(t, got, 1)
 	lease.Release()
-	_, err = l.PlaceAfter(index)
+	_, err = l.PositionAfter(index)
 	require.ErrorAs(t, err, &missing)
 	require.Equal(t, want, *missing)
 }
@@ -185,7 +185,7 @@ func TestCompactedEntry(t *testing.T) {
 	short := data(1, 1, "", "b")
 	short.Born = e.Checksum
 	require.NoError(t, errorOf(compacted.AppendEntries(short).Wait()))
-	require.Equal(t, whole.LastPlace(), compacted.LastPlace())
+	require.Equal(t, whole.LastPosition(), compacted.LastPosition())
 	got, lease, err := compacted.ReadEntries(nil, 1, 1, 0)
 	require.NoError(t, err)
 	require.Equal(t, e.Checksum, got[0].Born)
@@ -220,10 +220,10 @@ func TestStarts(t *testing.T) {
 	}
 	starts := l.Starts()
 	require.Greater(t, len(starts), 2)
-	require.Equal(t, l.FirstPlace(), starts[0])
+	require.Equal(t, l.FirstPosition(), starts[0])
 	l.sealRolled()
 	require.NoError(t, l.TruncatePrefix(starts[1].Index+1))
 	require.Equal(t, starts[1:], l.Starts())
-	require.Equal(t, starts[1], l.FirstPlace())
+	require.Equal(t, starts[1], l.FirstPosition())
 	require.NoError(t, l.Close())
 }

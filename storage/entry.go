@@ -61,9 +61,9 @@ type Entry struct {
 	Checksum uint32 // CRC-32C (Castagnoli) of Body or, for KindBatches, of its table, which has that of each batch
 	// Born is the checksum that the body had when the entry was created. It differs from Checksum if the body was
 	// compacted since. The chain includes Born, so that compaction does not change the chain.
-	Born  uint32
-	Chain uint64 // hash of this entry and all entries before it; all nodes compute the same one
-	Mark  uint64 // all entries up to this index were durable when this one was written
+	Born         uint32
+	ChainHash    uint64 // hash of this entry and all entries before it; all nodes compute the same one
+	DurableIndex uint64 // all entries up to this index were durable when this one was written
 }
 
 // CheckBody verifies the body of an entry with this Checksum, including all batches of KindBatches. It returns an error
@@ -88,17 +88,17 @@ func (e *Entry) WithTable(previousChain uint64) (Entry, error) {
 	row := batch.Row{Count: e.Span, Offset: e.Offset, Length: uint32(len(e.Body)), Checksum: e.Checksum}
 	table := batch.AppendTable(make([]byte, 0, batch.TableBytes(1)+len(e.Body)), []batch.Row{row})
 	sum := batch.Checksum(table)
-	h := layout.EntryHeader{Index: e.Index, Offset: e.Offset, Term: e.Term, Mark: e.Mark, Span: e.Span, Kind: layout.KindBatches, BodyCRC: sum, BornCRC: sum}
-	h.Chain = h.Link(previousChain)
+	h := layout.EntryHeader{Index: e.Index, Offset: e.Offset, Term: e.Term, DurableIndex: e.DurableIndex, Span: e.Span, Kind: layout.KindBatches, BodyCRC: sum, BornCRC: sum}
+	h.ChainHash = h.Link(previousChain)
 	return asEntry(&h, append(table, e.Body...)), nil
 }
 
-// Place is a point between two entries. It says which entry can come next. The zero Place is the start of the log.
-type Place struct {
-	Index  uint64 // index of the entry before
-	Term   uint64 // term of the entry before
-	Offset uint64 // offset of the next record
-	Chain  uint64 // chain of the entry before
+// Position is a point between two entries. It says which entry can come next. The zero Place is the start of the log.
+type Position struct {
+	Index     uint64 // index of the entry before
+	Term      uint64 // term of the entry before
+	Offset    uint64 // offset of the next record
+	ChainHash uint64 // chain of the entry before
 }
 
 // payload is the content of an entry that has no place in the log yet.
@@ -120,17 +120,17 @@ type payload struct {
 
 // appendEntry appends to dst the encoded entry with content w that follows p, for a segment with seed s. It returns the
 // place after the entry.
-func appendEntry(dst []byte, s layout.Seed, p Place, mark uint64, w *payload) ([]byte, Place) {
+func appendEntry(dst []byte, s layout.Seed, p Position, mark uint64, w *payload) ([]byte, Position) {
 	start := len(dst)
 	var header [layout.EntryHeaderSize]byte
 	dst = append(dst, header[:]...)
 	h := layout.EntryHeader{
-		Index:  p.Index + 1,
-		Offset: p.Offset,
-		Term:   w.term,
-		Mark:   mark,
-		Span:   w.span,
-		Kind:   uint8(w.kind),
+		Index:        p.Index + 1,
+		Offset:       p.Offset,
+		Term:         w.term,
+		DurableIndex: mark,
+		Span:         w.span,
+		Kind:         uint8(w.kind),
 	}
 	if w.records != nil {
 		dst = batch.Append(dst, w.records, w.now)
@@ -141,7 +141,7 @@ func appendEntry(dst []byte, s layout.Seed, p Place, mark uint64, w *payload) ([
 		h.BodyCRC, h.BornCRC = w.sum, w.born
 	}
 	h.BodyLen = uint32(len(dst) - start - layout.EntryHeaderSize)
-	h.Chain = h.Link(p.Chain)
+	h.ChainHash = h.Link(p.ChainHash)
 	h.Put(dst[start:], s)
 	var padding [layout.EntryAlign]byte
 	dst = append(dst, padding[:layout.EntrySize(h.BodyLen)-int64(len(dst)-start)]...)
@@ -151,5 +151,5 @@ func appendEntry(dst []byte, s layout.Seed, p Place, mark uint64, w *payload) ([
 // asEntry returns the Entry for a header and a body.
 func asEntry(h *layout.EntryHeader, body []byte) Entry {
 	return Entry{Index: h.Index, Term: h.Term, Offset: h.Offset, Span: h.Span, Kind: Kind(h.Kind), Body: body,
-		Checksum: h.BodyCRC, Born: h.BornCRC, Chain: h.Chain, Mark: h.Mark}
+		Checksum: h.BodyCRC, Born: h.BornCRC, ChainHash: h.ChainHash, DurableIndex: h.DurableIndex}
 }

@@ -33,7 +33,7 @@ func TestRoll(t *testing.T) {
 	add()
 	sealed, active := l.Segments()
 	require.Empty(t, sealed)
-	require.Equal(t, l.LastPlace(), active[0].Last)
+	require.Equal(t, l.LastPosition(), active[0].Last)
 	require.Equal(t, 2*time.Second, active[0].Age)
 
 	mem.Inject(nil)

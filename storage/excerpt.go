@@ -21,7 +21,7 @@ const (
 // called concurrently.
 type Excerpt struct {
 	// Before is the place before the first entry, and Last the place after the last one.
-	Before, Last Place
+	Before, Last Position
 
 	created int64 // Unix milliseconds
 	runs    []run
@@ -39,10 +39,10 @@ type run struct {
 // entry, and may end early. It keeps the entries' segments on the disk until Release. pace, if set, is called with the number
 // of bytes that were verified since its last call, and may wait.
 //
-// Errors: *IndexError if the first entry is not committed, or is before the base (see [Log.FirstPlace]); *CorruptionError if it is
+// Errors: *IndexError if the first entry is not committed, or is before the base (see [Log.FirstPosition]); *CorruptionError if it is
 // damaged; *FaultError; ErrBusy; ErrClosed.
 func (l *Log) Excerpt(after, last uint64, maxBytes int, pace func(bytes int)) (*Excerpt, error) {
-	before, err := l.PlaceAfter(after)
+	before, err := l.PositionAfter(after)
 	if err != nil {
 		return nil, err
 	}
@@ -50,7 +50,7 @@ func (l *Log) Excerpt(after, last uint64, maxBytes int, pace func(bytes int)) (*
 	for segments := 0; e.bytes < int64(maxBytes); {
 		stored, lease, err := l.ReadStored(e.Last.Index, last, min(maxBytes-int(e.bytes), excerptBuffer))
 		if err == nil && (len(stored.Bytes) == 0 || stored.Format == FormatCleaned) {
-			err = &IndexError{Index: e.Last.Index + 1, First: l.FirstPlace().Index + 1, Last: last}
+			err = &IndexError{Index: e.Last.Index + 1, First: l.FirstPosition().Index + 1, Last: last}
 		}
 		if err != nil && len(e.runs) == 0 {
 			lease.Release()
@@ -98,7 +98,7 @@ func parseEnds(f io.ReaderAt, size int64) (h layout.SegmentHeader, footer layout
 // ExcerptOf returns the entries after a place, from a sealed segment of size bytes. It does not read the first skip bytes of entries,
 // and keeps the others in memory. The error is that of f, or wraps ErrVersion or ErrCorrupt. ErrCorrupt also means that no entry follows
 // the place.
-func ExcerptOf(f io.ReaderAt, size, skip int64, after Place) (*Excerpt, error) {
+func ExcerptOf(f io.ReaderAt, size, skip int64, after Position) (*Excerpt, error) {
 	header, footer, err := parseEnds(f, size)
 	if err != nil {
 		return nil, err

@@ -53,7 +53,7 @@ func TestExcerptsFormALog(t *testing.T) {
 		disk := vfs.NewMem()
 		require.NoError(t, disk.MkdirAll("copy"))
 		var controls []uint64
-		for at := (Place{}); at.Index < n; {
+		for at := (Position{}); at.Index < n; {
 			e := excerpt(t, l, at.Index, math.MaxUint64, maxBytes)
 			require.NoError(t, e.VisitControl(func(index uint64, body []byte) {
 				require.Equal(t, fmt.Sprint("control ", index), string(body))
@@ -71,9 +71,9 @@ func TestExcerptsFormALog(t *testing.T) {
 		}
 		require.Len(t, controls, n/10)
 		c := open(t, "copy", Options{AdoptSegments: true, FS: disk, ManualCommit: true})
-		want, err := l.PlaceAfter(n)
+		want, err := l.PositionAfter(n)
 		require.NoError(t, err)
-		require.Equal(t, want, c.LastPlace(), "the chain covers all entries, and the uncommitted one is left out")
+		require.Equal(t, want, c.LastPosition(), "the chain covers all entries, and the uncommitted one is left out")
 		require.NoError(t, c.Commit(n))
 		report, err := c.Verify(t.Context(), func(*CorruptionError) {})
 		require.NoError(t, err)
@@ -129,20 +129,20 @@ func TestExcerptOf(t *testing.T) {
 	whole, first := excerpt(t, l, 1, 5, math.MaxInt), excerpt(t, l, 1, 3, math.MaxInt)
 	first.Release()
 	file := excerptFile(t, whole)
-	of := func(file []byte, skip int64, after Place) (*Excerpt, error) {
+	of := func(file []byte, skip int64, after Position) (*Excerpt, error) {
 		return ExcerptOf(bytes.NewReader(file), int64(len(file)), skip, after)
 	}
 	var want []byte
 	for _, skip := range []int64{-1, 0, first.bytes} {
 		e, err := of(file, skip, first.Last)
 		require.NoError(t, err)
-		require.Equal(t, [2]Place{first.Last, whole.Last}, [2]Place{e.Before, e.Last})
+		require.Equal(t, [2]Position{first.Last, whole.Last}, [2]Position{e.Before, e.Last})
 		want = excerptFile(t, e)
 		require.Len(t, want, int(first.Size()))
 	}
 	other := first.Last
-	other.Chain++
-	for _, after := range []Place{{}, other, whole.Last, {Index: 9}} {
+	other.ChainHash++
+	for _, after := range []Position{{}, other, whole.Last, {Index: 9}} {
 		_, err := of(file, 0, after)
 		require.ErrorIs(t, err, ErrCorrupt, after)
 	}

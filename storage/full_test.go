@@ -31,7 +31,7 @@ func full(mem *vfs.Mem) {
 // appendControl appends a control entry of n bytes.
 func appendControl(l *Log, n int) error {
 	b := make([]byte, n)
-	_, err := l.AppendEntries(NewEntry(l.LastPlace().Index+1, 1, KindControl, b)).Wait()
+	_, err := l.AppendEntries(NewEntry(l.LastPosition().Index+1, 1, KindControl, b)).Wait()
 	return err
 }
 
@@ -66,7 +66,7 @@ func TestFullDiskRoll(t *testing.T) {
 	}
 	require.NoError(t, l.Close())
 	l = open(t, "d", Options{FS: mem, Executor: manual(), SegmentBytes: MinSegmentBytes})
-	require.Greater(t, l.LastPlace().Index, uint64(20))
+	require.Greater(t, l.LastPosition().Index, uint64(20))
 }
 
 // TestFullDiskEntries appends several entries to a full disk. The first would fit into the last segment, but all are
@@ -77,19 +77,19 @@ func TestFullDiskEntries(t *testing.T) {
 	for range 14 {
 		require.NoError(t, appendControl(l, 1000))
 	}
-	last := l.LastPlace()
+	last := l.LastPosition()
 	body := string(make([]byte, 200))
 	entries := []Entry{control(15, 1, body), control(16, 1, body), control(17, 1, body)}
 	full(mem)
 	require.True(t, IsFull(l.WriteEntries(entries...)))
-	require.Equal(t, last, l.LastPlace())
+	require.Equal(t, last, l.LastPosition())
 	_, err := l.AppendEntries(entries...).Wait()
 	require.True(t, IsFull(err))
-	require.Equal(t, last, l.LastPlace())
+	require.Equal(t, last, l.LastPosition())
 	require.NoError(t, l.WriteEntries(entries[0]), "there is room for it")
 	mem.Inject(nil)
 	require.NoError(t, l.WriteEntries(entries[1:]...))
-	require.EqualValues(t, 17, l.LastPlace().Index)
+	require.EqualValues(t, 17, l.LastPosition().Index)
 	require.NoError(t, l.Close())
 }
 
@@ -181,7 +181,7 @@ func TestReplacedFileFailsToClose(t *testing.T) {
 	require.ErrorIs(t, appendControl(l, 1000), ErrFailed)
 	require.Error(t, l.Close())
 	l = open(t, dir, Options{SegmentBytes: MinSegmentBytes})
-	require.EqualValues(t, 1, l.LastPlace().Index)
+	require.EqualValues(t, 1, l.LastPosition().Index)
 }
 
 // TestSparseFile opens a log with a file that is longer than any segment.

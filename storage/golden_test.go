@@ -40,7 +40,7 @@ func writeGolden(t *testing.T) *vfs.Mem {
 	mem := vfs.NewMem()
 	ex := executor.NewManual(time.UnixMilli(1_700_000_000_000))
 	l := open(t, "d", Options{FS: mem, Executor: ex, SegmentBytes: MinSegmentBytes, IndexInterval: 512})
-	require.NoError(t, l.Reset(Place{Index: 5, Term: 2, Offset: 7, Chain: 0x1234567890abcdef}, State{}))
+	require.NoError(t, l.Reset(Position{Index: 5, Term: 2, Offset: 7, ChainHash: 0x1234567890abcdef}, State{}))
 	require.NoError(t, l.SetState(State{Data: []byte("state of the log's user"), Shared: true}))
 	records := goldenValues()
 	_, err := l.AppendEntries(control(6, 3, "leader"), control(7, 3, "")).Wait()
@@ -55,7 +55,7 @@ func writeGolden(t *testing.T) *vfs.Mem {
 		require.NoError(t, err)
 	}
 	ex.Advance(0)
-	_, err = l.AppendEntries(control(l.LastPlace().Index+1, 9, "the end")).Wait()
+	_, err = l.AppendEntries(control(l.LastPosition().Index+1, 9, "the end")).Wait()
 	require.NoError(t, err)
 	ex.Advance(idleAfter)
 	return mem
@@ -141,7 +141,7 @@ func TestGolden(t *testing.T) {
 	_, err := Open(dir, Options{})
 	require.ErrorIs(t, err, ErrShared)
 	l := open(t, dir, Options{SegmentBytes: MinSegmentBytes, IndexInterval: 512, ManualCommit: true})
-	require.NoError(t, l.Commit(l.LastPlace().Index))
+	require.NoError(t, l.Commit(l.LastPosition().Index))
 	records := goldenValues()
 	require.EqualValues(t, 7, l.FirstOffset())
 	require.EqualValues(t, 7+len(records), l.EndOffset())
@@ -158,7 +158,7 @@ func TestGolden(t *testing.T) {
 	require.Equal(t, "leader", string(entries[0].Body))
 	require.Equal(t, []Kind{KindControl, KindControl, KindData}, []Kind{entries[0].Kind, entries[1].Kind, entries[2].Kind})
 	lease.Release()
-	require.EqualValues(t, 9, l.LastPlace().Term)
+	require.EqualValues(t, 9, l.LastPosition().Term)
 	require.NoError(t, l.Close())
 }
 
@@ -192,7 +192,7 @@ func TestGoldenCleaned(t *testing.T) {
 	it, err := l.Iterate(0)
 	require.NoError(t, err)
 	var got []uint64
-	for it.Next() && it.Record().Offset < l.FirstPlace().Offset {
+	for it.Next() && it.Record().Offset < l.FirstPosition().Offset {
 		got = append(got, it.Record().Offset)
 	}
 	it.Close()

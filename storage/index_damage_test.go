@@ -114,11 +114,11 @@ func readEverything(l *Log) (results []string) {
 		note(l.FindTimeInPartition(1, offset, 0))
 		note(l.StartForSize(0, offset, 2000))
 	}
-	for index := range l.LastPlace().Index {
+	for index := range l.LastPosition().Index {
 		stored, lease, err := l.ReadStored(index, math.MaxUint64, 1)
 		note("ReadStored", index, stored.Through, batch.Checksum(stored.Bytes), err)
 		lease.Release()
-		note(l.PlaceAfter(index))
+		note(l.PositionAfter(index))
 		note(l.PartitionEnds(0, index, func(uint32) bool { return true }, func(p uint32, end uint64) { note("end", p, end) }))
 	}
 	total := 0

@@ -45,10 +45,10 @@ type Iterator struct {
 
 	epoch uint64 // Log.epoch when the fields below were set
 	s     *segment
-	pos   int64 // position in s of the entry after place
-	place Place // after the current entry
+	pos   int64    // position in s of the entry after place
+	place Position // after the current entry
 	// last is the place after the entry of the record that Next returned last, if returned is true.
-	last     Place
+	last     Position
 	returned bool
 	records  RecordReader // the remaining ones of the current entry
 	open     bool         // there may be some
@@ -361,7 +361,7 @@ func (it *Iterator) check() error {
 	if !it.returned {
 		return nil
 	}
-	p, err := l.PlaceAfter(it.last.Index)
+	p, err := l.PositionAfter(it.last.Index)
 	var missing *IndexError
 	switch {
 	case errors.As(err, &missing) && it.last.Index < missing.First:

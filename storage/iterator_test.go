@@ -165,7 +165,7 @@ func TestIterateRemovedRecords(t *testing.T) {
 	next := (*l.segments.Load())[1].before.Offset
 	require.NoError(t, l.Sync())
 	require.Eventually(t, func() bool { // segments are sealed in the background
-		require.NoError(t, l.TruncatePrefix(l.LastPlace().Index+1))
+		require.NoError(t, l.TruncatePrefix(l.LastPosition().Index+1))
 		return l.FirstOffset() > next
 	}, time.Minute, time.Millisecond)
 	for it.Next() {
@@ -342,7 +342,7 @@ func TestTruncateWhileReading(t *testing.T) {
 			_, err := l.Append(Record{Timestamp: int64(round), Value: fmt.Appendf(nil, "%04d", round), Key: make([]byte, rng.IntN(400))})
 			require.NoError(t, err)
 		}
-		last := l.LastPlace().Index
+		last := l.LastPosition().Index
 		require.NoError(t, l.TruncateSuffix(last-min(last, rng.Uint64N(100))))
 	}
 	close(stop)

@@ -54,8 +54,8 @@ type Log struct {
 	changed   sync.Cond // signals changes of the queue, the commit in progress and the tasks
 	tail      tail      // where the next entry goes, after all queued ones
 	queue     queue
-	paused    int   // number of callers that block new appends: see quiesce
-	written   Place // after the last written entry
+	paused    int      // number of callers that block new appends: see quiesce
+	written   Position // after the last written entry
 	visible   visible
 	next      nextSegment
 	failed    error
@@ -72,13 +72,13 @@ type Log struct {
 type view struct {
 	segments atomic.Pointer[[]*segment] // its elements are never modified
 	end      atomic.Uint64
-	first    atomic.Pointer[Place] // before the first entry: the origin in the state file
-	base     atomic.Pointer[Place] // see FirstPlace; changes before segments gets a cleaned segment
-	epoch    atomic.Uint64         // changes when the end of the log is truncated: see beginCut
-	grown    notifier              // signals changes of end, epoch and done
-	done     atomic.Bool           // Close was called
-	failure  atomic.Pointer[error] // see Err
-	unzip    unzipped              // the last compressed body that was read
+	first    atomic.Pointer[Position] // before the first entry: the origin in the state file
+	base     atomic.Pointer[Position] // see FirstPosition; changes before segments gets a cleaned segment
+	epoch    atomic.Uint64            // changes when the end of the log is truncated: see beginCut
+	grown    notifier                 // signals changes of end, epoch and done
+	done     atomic.Bool              // Close was called
+	failure  atomic.Pointer[error]    // see Err
+	unzip    unzipped                 // the last compressed body that was read
 
 	verified batchCache // for ReadPartitionRecord
 }
@@ -100,13 +100,13 @@ type visible struct {
 
 // tail is the end of the log, after all queued entries.
 type tail struct {
-	place Place
+	place Position
 	kind  Kind        // of the last data entry; 0 if there is none
 	pos   int64       // position in the active segment
 	room  int64       // position at which the space for entries ends; 0 if the next entry starts a segment
 	seed  layout.Seed // of the active segment
 	// start is the place before the active segment's first entry; created is when it was created, in Unix ms.
-	start   Place
+	start   Position
 	created int64
 	ending  bool // see Roll
 	// unfilled says that the active segment's file was not filled with zeros, which makes appends without a sync slower.
@@ -229,17 +229,17 @@ func (l *Log) FirstOffset() uint64 { return l.first.Load().Offset }
 // only. With Options.ManualCommit, they see committed records only.
 func (l *Log) EndOffset() uint64 { return l.end.Load() }
 
-// FirstPlace returns the base: the place after which no entry is missing. That is the end of the newest cleaned segment
+// FirstPosition returns the base: the place after which no entry is missing. That is the end of the newest cleaned segment
 // (see [Log.Clean]) or, if there is none, the place before the first entry in the log. All methods that find entries by
 // their indexes see only the entries after the base.
-func (l *Log) FirstPlace() Place { return *l.base.Load() }
+func (l *Log) FirstPosition() Position { return *l.base.Load() }
 
 // Origin returns the place before the first segment, cleaned or not. Retention has removed everything before it.
-func (l *Log) Origin() Place { return *l.first.Load() }
+func (l *Log) Origin() Position { return *l.first.Load() }
 
-// LastPlace returns the place after the last written entry. It does not count pending appends. Under SyncAlways, all
+// LastPosition returns the place after the last written entry. It does not count pending appends. Under SyncAlways, all
 // entries before it are durable.
-func (l *Log) LastPlace() Place {
+func (l *Log) LastPosition() Position {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.written

@@ -270,7 +270,7 @@ func TestGroupCommit(t *testing.T) {
 	h, err := layout.ParseEntryHeader(l.active.b[start:], l.active.seed)
 	require.NoError(t, err)
 	require.EqualValues(t, 22, h.Index)
-	require.EqualValues(t, 2, h.Mark)
+	require.EqualValues(t, 2, h.DurableIndex)
 	mem.Inject(nil)
 	require.NoError(t, l.Close())
 }

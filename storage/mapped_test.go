@@ -113,7 +113,7 @@ func TestBusyIsNoDamage(t *testing.T) {
 		leases = append(leases, lease)
 	}
 	busy()
-	_, err := l.PlaceAfter(20)
+	_, err := l.PositionAfter(20)
 	require.NoError(t, err, "slow readers do not stop replication")
 	for _, lease := range leases {
 		lease.Release()

@@ -30,8 +30,8 @@ func correctBit(damaged []byte, valid func(header []byte) bool) []byte {
 	return nil
 }
 
-// mendSegmentHeader corrects a flipped bit in the header of a segment's file, durably. It reports whether it did.
-func (r *recovering) mendSegmentHeader(path string) (mended bool, err error) {
+// fixSegmentHeader corrects a flipped bit in the header of a segment's file, durably. It reports whether it did.
+func (r *recovering) fixSegmentHeader(path string) (fixed bool, err error) {
 	f, err := r.fs.Open(path, true)
 	if err != nil {
 		return false, err
@@ -52,9 +52,9 @@ func (r *recovering) mendSegmentHeader(path string) (mended bool, err error) {
 	return true, f.WriteSync(b, 0)
 }
 
-// mendEntryHeader corrects a flipped bit in the header at pos, durably, if the entry then continues the walk w. It
+// fixEntryHeader corrects a flipped bit in the header at pos, durably, if the entry then continues the walk w. It
 // reports whether it did.
-func (r *recovering) mendEntryHeader(s *segment, f vfs.File, w *layout.Walk, pos int64) (mended bool, err error) {
+func (r *recovering) fixEntryHeader(s *segment, f vfs.File, w *layout.Walk, pos int64) (fixed bool, err error) {
 	b := make([]byte, layout.EntryHeaderSize)
 	if _, err := f.ReadAt(b, pos); err != nil {
 		return false, err
@@ -71,9 +71,9 @@ func (r *recovering) mendEntryHeader(s *segment, f vfs.File, w *layout.Walk, pos
 	return true, f.WriteSync(b, pos)
 }
 
-// mendSealed corrects flipped bits in the headers of sealed entries from State.Keep on, after a crash. Replication may have to
+// fixSealed corrects flipped bits in the headers of sealed entries from State.Keep on, after a crash. Replication may have to
 // read these headers before it knows that the entries are committed, and so before it can repair them.
-func (r *recovering) mendSealed() error {
+func (r *recovering) fixSealed() error {
 	if !r.isReplica() || r.recovery.Scanned == 0 {
 		return nil
 	}
@@ -85,15 +85,15 @@ func (r *recovering) mendSealed() error {
 		if err != nil {
 			return err
 		}
-		if err := errors.Join(r.mendEntryHeaders(s, f), f.Close()); err != nil {
+		if err := errors.Join(r.fixEntryHeaders(s, f), f.Close()); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// mendEntryHeaders corrects the headers of s, whose file is f. It stops at other damage, and leaves that to a repair.
-func (r *recovering) mendEntryHeaders(s *segment, f vfs.File) error {
+// fixEntryHeaders corrects the headers of s, whose file is f. It stops at other damage, and leaves that to a repair.
+func (r *recovering) fixEntryHeaders(s *segment, f vfs.File) error {
 	r.source.Reset(f, s.end.Load())
 	w := &layout.Walk{Source: &r.source, At: s.before}
 	for pos := int64(layout.SegmentHeaderSize); pos+layout.EntryHeaderSize <= s.end.Load(); {
@@ -103,7 +103,7 @@ func (r *recovering) mendEntryHeaders(s *segment, f vfs.File) error {
 		}
 		if h, err := layout.ParseEntryHeader(b, s.seed); err == nil {
 			w.At, pos = h.After(), pos+layout.EntrySize(h.BodyLen)
-		} else if mended, err := r.mendEntryHeader(s, f, w, pos); !mended || err != nil {
+		} else if fixed, err := r.fixEntryHeader(s, f, w, pos); !fixed || err != nil {
 			return err
 		}
 	}
@@ -141,7 +141,7 @@ func (r *recovering) nextEntry(s *segment, w *layout.Walk, pos int64) (h layout.
 	case bad == nil, s.sealed, !r.isReplica(), errors.Is(bad, layout.ErrNoEntry), errors.As(bad, new(*layout.UnreadableError)):
 		return h, body, bad, nil
 	case h.Kind == 0: // the header is invalid
-		if mended, err := r.mendEntryHeader(s, s.file, w, pos); !mended || err != nil {
+		if fixed, err := r.fixEntryHeader(s, s.file, w, pos); !fixed || err != nil {
 			return h, nil, bad, err
 		}
 		h, body, bad = w.EntryAt(pos)

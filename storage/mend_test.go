@@ -33,7 +33,7 @@ func replicaDisks(t *testing.T) (disks map[string]*vfs.Mem, entries []Entry) {
 	}
 	require.NoError(t, l.SetState(State{Shared: true}))
 	ex.Advance(3 * idleAfter)
-	for index := l.FirstPlace().Index + 1; index <= l.LastPlace().Index; index++ {
+	for index := l.FirstPosition().Index + 1; index <= l.LastPosition().Index; index++ {
 		read, lease, err := l.ReadEntries(nil, index, index, math.MaxInt)
 		require.NoError(t, err)
 		read[0].Body = append([]byte(nil), read[0].Body...)
@@ -62,7 +62,7 @@ func TestReplicaOpensAfterAnyFlip(t *testing.T) {
 				flipped(t, disk, name, at)
 				l, err := Open("d", Options{FS: disk, Executor: manual(), SegmentBytes: MinSegmentBytes, ManualCommit: true})
 				require.NoError(t, err, what)
-				require.Equal(t, last, l.LastPlace().Index, what)
+				require.Equal(t, last, l.LastPosition().Index, what)
 				for _, s := range *l.segments.Load() {
 					_, err := layout.ParseSegmentHeader(s.b)
 					require.NoError(t, err, what)
@@ -109,7 +109,7 @@ func TestReplicaCutsTornBody(t *testing.T) {
 		crashed := disk.Crash(nil)
 		flipped(t, crashed, layout.SegmentName(1), at+layout.EntryHeaderSize)
 		l := open(t, "d", Options{FS: crashed, Executor: manual(), SegmentBytes: MinSegmentBytes, ManualCommit: true})
-		require.Equal(t, want, l.LastPlace().Index)
+		require.Equal(t, want, l.LastPosition().Index)
 		require.NoError(t, l.Close())
 	}
 }

@@ -55,7 +55,7 @@ func BenchmarkAppendPartitions(b *testing.B) {
 			m := newEntryMaker(partitions, 64, 1, 100)
 			b.ResetTimer()
 			for i := 0; i < b.N; i += 64 {
-				require.NoError(b, l.WriteEntries(m.next(l.LastPlace().Index+1)))
+				require.NoError(b, l.WriteEntries(m.next(l.LastPosition().Index+1)))
 			}
 		})
 	}
@@ -94,7 +94,7 @@ func BenchmarkReadPartition(b *testing.B) {
 			l := benchmarkLog(b, Options{Sync: SyncNever()})
 			m := newEntryMaker(1000, 64, c.records, 100)
 			for l.Metrics().Bytes < 512<<20 {
-				require.NoError(b, l.WriteEntries(m.next(l.LastPlace().Index+1)))
+				require.NoError(b, l.WriteEntries(m.next(l.LastPosition().Index+1)))
 			}
 			require.NoError(b, l.Sync())
 			b.ResetTimer()
@@ -128,7 +128,7 @@ func BenchmarkOpenPartitionsAfterKill(b *testing.B) {
 	require.NoError(b, err)
 	m := newEntryMaker(100_000, 64, 1, 100)
 	for l.Metrics().Bytes < 1<<30 {
-		require.NoError(b, l.WriteEntries(m.next(l.LastPlace().Index+1)))
+		require.NoError(b, l.WriteEntries(m.next(l.LastPosition().Index+1)))
 		o.Executor.(*executor.Manual).Advance(0) // seals segments
 	}
 	require.NoError(b, l.release()) // closes the files without writing anything, like a kill

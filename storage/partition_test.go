@@ -37,7 +37,7 @@ type modelBatch struct {
 
 // append appends an entry with random batches.
 func (m *partitionModel) append(l *Log) error {
-	p := l.LastPlace()
+	p := l.LastPosition()
 	var parts []part
 	for range 1 + m.rng.IntN(6)*m.rng.IntN(6) {
 		b := part{partition: uint32(m.rng.IntN(1 + m.rng.IntN(30)))}
@@ -67,7 +67,7 @@ func (m *partitionModel) truncate(last uint64) {
 
 // of returns the batches of a partition that are in the log.
 func (m *partitionModel) of(l *Log, partition uint32) (out []modelBatch) {
-	first := l.FirstPlace().Index
+	first := l.FirstPosition().Index
 	for _, b := range m.batches {
 		if b.partition == partition && b.index > first {
 			out = append(out, b)
@@ -125,7 +125,7 @@ func (m *partitionModel) checkMerged(l *Log) {
 	}
 	for _, b := range m.batches {
 		i := slices.IndexFunc(ranges, func(r PartitionRange) bool { return r.Partition == b.partition })
-		if i < 0 || b.index <= l.FirstPlace().Index || b.offset+uint64(len(b.values)) <= ranges[i].Offset {
+		if i < 0 || b.index <= l.FirstPosition().Index || b.offset+uint64(len(b.values)) <= ranges[i].Offset {
 			continue
 		}
 		if max(b.offset, ranges[i].Offset) >= ranges[i].End {
@@ -185,9 +185,9 @@ func TestPartitions(t *testing.T) {
 			}
 			m.ends[0] = l.EndOffset()
 		}
-		plain := l.LastPlace().Index
+		plain := l.LastPosition().Index
 		for range 400 {
-			last := l.LastPlace().Index
+			last := l.LastPosition().Index
 			switch n := rng.IntN(200); {
 			case n < 100:
 				require.NoError(t, m.append(l))
@@ -202,14 +202,14 @@ func TestPartitions(t *testing.T) {
 				}
 			case n < 185 && last > plain:
 				last -= rng.Uint64N(min(last-plain, 1+rng.Uint64N(60)) + 1)
-				if last >= l.FirstPlace().Index {
+				if last >= l.FirstPosition().Index {
 					require.NoError(t, l.TruncateSuffix(last))
 					m.truncate(last)
 				}
 			case n < 187:
-				require.NoError(t, l.TruncatePrefix(l.FirstPlace().Index+rng.Uint64N(last-l.FirstPlace().Index+1)))
-			case n < 190 && last > l.FirstPlace().Index:
-				require.NoError(t, l.Repair(1+l.FirstPlace().Index+rng.Uint64N(last-l.FirstPlace().Index), nil))
+				require.NoError(t, l.TruncatePrefix(l.FirstPosition().Index+rng.Uint64N(last-l.FirstPosition().Index+1)))
+			case n < 190 && last > l.FirstPosition().Index:
+				require.NoError(t, l.Repair(1+l.FirstPosition().Index+rng.Uint64N(last-l.FirstPosition().Index), nil))
 			case n < 196:
 				l = m.reopen(l, &o)
 				ex = o.Executor.(*executor.Manual)
@@ -485,7 +485,7 @@ func TestReadPartitionWhileAppending(t *testing.T) {
 		}
 		appendParts(t, l, parts...)
 		if i%50 == 1 {
-			p := l.LastPlace()
+			p := l.LastPosition()
 			appendParts(t, l, part{uint32(i) % partitions, i + 1, []string{"truncated"}})
 			require.NoError(t, l.TruncateSuffix(p.Index))
 		}

@@ -209,7 +209,7 @@ func TestReadAhead(t *testing.T) {
 	o := Options{FS: coldFS{vfs.NewMem(), &mappings}, Executor: ex, Sync: SyncNever(), SegmentBytes: segmentBytes}
 	l, m := open(t, "d", o), newEntryMaker(partitions, 64, 1, 1000)
 	for l.Metrics().Bytes < 5*segmentBytes {
-		require.NoError(t, l.WriteEntries(m.next(l.LastPlace().Index+1)))
+		require.NoError(t, l.WriteEntries(m.next(l.LastPosition().Index+1)))
 		ex.Advance(0)
 	}
 	require.NoError(t, l.Close())

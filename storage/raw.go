@@ -154,7 +154,7 @@ type entryReader struct {
 	b    []byte
 	seed layout.Seed
 	gaps bool
-	last Place
+	last Position
 	any  bool
 }
 

@@ -158,7 +158,7 @@ func TestEntryReaderFindsDamage(t *testing.T) {
 }
 
 func FuzzEntryReader(f *testing.F) {
-	b, p := appendEntry(nil, layout.NewSeed(7), Place{}, 0, &payload{kind: KindData, span: 1, records: []Record{{Value: []byte("v")}}, now: 1})
+	b, p := appendEntry(nil, layout.NewSeed(7), Position{}, 0, &payload{kind: KindData, span: 1, records: []Record{{Value: []byte("v")}}, now: 1})
 	b, _ = appendEntry(b, layout.NewSeed(7), p, 0, &payload{kind: KindControl, body: []byte("c")})
 	f.Add(b, uint32(7))
 	f.Fuzz(func(t *testing.T, b []byte, seed uint32) {

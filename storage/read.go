@@ -478,7 +478,7 @@ type batchID struct {
 
 // batchIn returns the id of the batch in the entry h that starts at offset first.
 func batchIn(h *layout.EntryHeader, first uint64) batchID {
-	return batchID{container: h.Chain, position: first, checksum: h.BodyCRC}
+	return batchID{container: h.ChainHash, position: first, checksum: h.BodyCRC}
 }
 
 // errReserve marks an error of a reader's reserve function, which is no damage.

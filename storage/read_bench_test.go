@@ -132,7 +132,7 @@ func BenchmarkReadEntries(b *testing.B) {
 		b.Run(fmt.Sprintf("batch=%d", n), func(b *testing.B) {
 			l := benchmarkRecords(b, 200_000, n, 100, false, batch.CodecNone)
 			var entries []Entry
-			index, last := uint64(1), l.LastPlace().Index
+			index, last := uint64(1), l.LastPosition().Index
 			b.ResetTimer()
 			for done := 0; done < b.N; done += len(entries) {
 				if index > last {

@@ -40,9 +40,9 @@ func (m *model) fill(t testing.TB, l *Log, rng *rand.Rand, n int) {
 		e.Checksum = batch.Checksum(e.Body)
 		_, err := l.AppendEntries(e).Wait()
 		require.NoError(t, err)
-		p := l.LastPlace()
+		p := l.LastPosition()
 		require.Equal(t, e.Index, p.Index)
-		e.Chain = p.Chain
+		e.ChainHash = p.ChainHash
 		m.entries = append(m.entries, e)
 	}
 }
@@ -267,7 +267,7 @@ func TestBitFlips(t *testing.T) {
 }
 
 // checkFlipped reads everything in l, whose first segment is damaged at position pos and ends at the place after.
-func checkFlipped(t *testing.T, l *Log, m *model, pos int64, after Place) {
+func checkFlipped(t *testing.T, l *Log, m *model, pos int64, after Position) {
 	t.Helper()
 	var damage *CorruptionError
 	bad := map[uint64]uint32{} // number of unreadable records by index of their entry
@@ -359,7 +359,7 @@ func TestReadWhileAppending(t *testing.T) {
 					return
 				}
 				_, err = l.FindEntry(offset)
-				entries, lease, err2 := l.ReadEntries(nil, l.FirstPlace().Index+1, math.MaxUint64, 1000)
+				entries, lease, err2 := l.ReadEntries(nil, l.FirstPosition().Index+1, math.MaxUint64, 1000)
 				if err := errors.Join(err, err2); err != nil && !errors.Is(err, ErrOutOfRange) && !errors.Is(err, ErrNoEntry) {
 					t.Errorf("read entries %d: %v, %v", len(entries), err, err2)
 					return
@@ -416,7 +416,7 @@ func TestReadTruncatedFile(t *testing.T) {
 	require.ErrorIs(t, it.Err(), ErrFault)
 	_, _, err = l.ReadEntries(nil, 1500, math.MaxUint64, 1000)
 	require.ErrorIs(t, err, ErrFault)
-	_, err = l.PlaceAfter(1500)
+	_, err = l.PositionAfter(1500)
 	require.ErrorIs(t, err, ErrFault)
 	_, err = l.FindEntry(1500)
 	require.ErrorIs(t, err, ErrFault)

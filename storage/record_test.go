@@ -19,7 +19,7 @@ func numberedValue(offset uint64) []byte { return fmt.Appendf(nil, "%0*d.", 80+i
 
 // appendNumbered appends a batch of n records to partition 7, which must be the only one.
 func appendNumbered(t testing.TB, l *Log, n int, codec batch.Codec) {
-	last, records := l.LastPlace(), make([]Record, n)
+	last, records := l.LastPosition(), make([]Record, n)
 	for i := range records {
 		records[i].Value = numberedValue(last.Offset + uint64(i))
 	}

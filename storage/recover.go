@@ -34,10 +34,10 @@ type recovering struct {
 	starts   []uint64 // indexes of the segments' first entries, from the file names
 	obsolete []uint64 // the same for the segments before the origin
 	segments []*segment
-	limit    uint64 // the highest index that the current segment can have: truncated entries may follow it
-	at       Place  // after the last intact entry
-	mark     uint64 // the largest durable mark seen
-	dirty    bool   // files were changed
+	limit    uint64   // the highest index that the current segment can have: truncated entries may follow it
+	at       Position // after the last intact entry
+	mark     uint64   // the largest durable mark seen
+	dirty    bool     // files were changed
 	source   layout.Source
 
 	indexed      map[uint64]bool // the starts of segments with an index file
@@ -60,7 +60,7 @@ func (l *Log) recover() (err error) {
 		err = r.checkFingerprint()
 	}
 	if err == nil {
-		err = r.mendSealed()
+		err = r.fixSealed()
 	}
 	if err == nil {
 		err = r.finish()
@@ -70,7 +70,7 @@ func (l *Log) recover() (err error) {
 	if err != nil {
 		return err
 	}
-	l.first.Store(new(Place(r.state.now.Origin)))
+	l.first.Store(new(Position(r.state.now.Origin)))
 	l.base.Store(l.first.Load())
 	for _, s := range r.segments {
 		if s.cleaned {
@@ -238,7 +238,7 @@ func (r *recovering) openSegment(first uint64) (*segment, error) {
 	if !isBadHeader(err) || !r.isReplica() {
 		return s, err
 	}
-	if mended, failed := r.mendSegmentHeader(path); !mended || failed != nil {
+	if fixed, failed := r.fixSegmentHeader(path); !fixed || failed != nil {
 		return nil, cmp.Or(failed, err)
 	}
 	return r.openSegmentFile(path, true)
@@ -551,7 +551,7 @@ func (r *recovering) scanFrom(s *segment, pos int64) (stop, err error) {
 				live.add(pos, h.Term, t, body, false)
 			}
 		}
-		r.mark = max(r.mark, h.Mark)
+		r.mark = max(r.mark, h.DurableIndex)
 		w.At = h.After()
 		pos += layout.EntrySize(h.BodyLen)
 	}

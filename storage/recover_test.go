@@ -80,7 +80,7 @@ func seedOf(b []byte) layout.Seed { return layout.NewSeed(binary.LittleEndian.Ui
 func forget(t *testing.T, dir, last string) {
 	t.Helper()
 	edit(t, filepath.Join(dir, layout.StateName), func(b []byte) []byte {
-		copy(b[layout.MarkAt:], layout.EncodeMark(0))
+		copy(b[layout.DurableIndexAt:], layout.EncodeDurableIndex(0))
 		return b
 	})
 	require.NoError(t, os.Remove(last[:len(last)-len(".log")]+".index"))
@@ -112,7 +112,7 @@ func TestTornTail(t *testing.T) {
 			if err != nil {
 				panic(err)
 			}
-			h.Chain++
+			h.ChainHash++
 			h.Put(b[start:], seedOf(b))
 		},
 	}
@@ -390,7 +390,7 @@ func TestDirectoryThatIsAFile(t *testing.T) {
 // TestValueThatLooksLikeAnEntry stores a valid entry as a record's value, and damages the entry around it. Recovery
 // must not take the value for an entry.
 func TestValueThatLooksLikeAnEntry(t *testing.T) {
-	forged, _ := appendEntry(nil, 0, Place{Index: 1000}, 999, &payload{kind: KindData, span: 1, records: []Record{{Value: []byte("forged")}}, now: 1})
+	forged, _ := appendEntry(nil, 0, Position{Index: 1000}, 999, &payload{kind: KindData, span: 1, records: []Record{{Value: []byte("forged")}}, now: 1})
 	dir := t.TempDir()
 	l := open(t, dir, small)
 	appendValue(t, l, "first")
@@ -471,7 +471,7 @@ func TestStateCopies(t *testing.T) {
 	sf, err := stateIn(mem, true)
 	require.NoError(t, err)
 	for n := range byte(4) {
-		want := layout.State{Sequence: uint64(n) + 1, Origin: Place{1, 2, 3, uint64(n)}, Reset: n%2 == 1,
+		want := layout.State{Sequence: uint64(n) + 1, Origin: Position{1, 2, 3, uint64(n)}, Reset: n%2 == 1,
 			User: State{Data: bytes.Repeat([]byte{n}, int(n)*1000), Shared: n >= 2}}
 		require.NoError(t, sf.save(want))
 		require.NoError(t, sf.saveMark(uint64(n)+10, true))
@@ -495,7 +495,7 @@ func TestStateCopies(t *testing.T) {
 		require.ErrorIs(t, err, ErrCorrupt)
 		require.NoError(t, sf.write(sf.now))
 	}
-	_, err = sf.file.WriteAt([]byte{0xff}, layout.MarkAt+17)
+	_, err = sf.file.WriteAt([]byte{0xff}, layout.DurableIndexAt+17)
 	require.NoError(t, err)
 	again, err := stateIn(mem, false)
 	require.NoError(t, err)
@@ -556,7 +556,7 @@ func TestRemovedSegmentStaysRemoved(t *testing.T) {
 	l := open(t, "d", o)
 	appendValue(t, l, "first")
 	appendValue(t, l, strings.Repeat("x", 8000))
-	last := l.LastPlace().Index
+	last := l.LastPosition().Index
 	appendValue(t, l, strings.Repeat("y", 9000))
 	require.EqualValues(t, 2, l.Metrics().Rolls)
 	for range 6 {
@@ -591,7 +591,7 @@ func TestShortFileOfControlEntries(t *testing.T) {
 	require.NoError(t, l.Close())
 	require.NoError(t, os.Truncate(filepath.Join(dir, layout.SegmentName(1)), pos))
 	l = open(t, dir, small)
-	require.EqualValues(t, 1, l.LastPlace().Index)
+	require.EqualValues(t, 1, l.LastPosition().Index)
 	appendValue(t, l, "x")
 	require.NoError(t, l.Close())
 	l = open(t, dir, small)

@@ -27,7 +27,7 @@ type IndexRange struct{ First, Last uint64 }
 // [Log.Verify]. It ignores damage in the segment's header and footer, because an open log does not need them. Appends
 // and reads may run concurrently; but if the segment is not sealed, appends wait for a moment.
 //
-// Errors: ErrClosed; *IndexError if entries of a segment before the base (see [Log.FirstPlace]) are damaged. Its Index
+// Errors: ErrClosed; *IndexError if entries of a segment before the base (see [Log.FirstPosition]) are damaged. Its Index
 // is the segment's first one. [Log.Replace] replaces this segment.
 func (l *Log) Damaged(e *CorruptionError) ([]IndexRange, error) {
 	if e == nil {
@@ -95,7 +95,7 @@ func (l *Log) damagedIn(s *segment, e *CorruptionError) (ranges []IndexRange, er
 	}
 	if base := l.base.Load().Index; last.Index <= base {
 		if damaged {
-			return nil, &IndexError{Index: s.first(), First: base + 1, Last: max(base, l.LastPlace().Index)}
+			return nil, &IndexError{Index: s.first(), First: base + 1, Last: max(base, l.LastPosition().Index)}
 		}
 		return nil, nil
 	}
@@ -104,7 +104,7 @@ func (l *Log) damagedIn(s *segment, e *CorruptionError) (ranges []IndexRange, er
 }
 
 // extent returns the position and the place after the last entry of s.
-func (l *Log) extent(s *segment) (end int64, last Place) {
+func (l *Log) extent(s *segment) (end int64, last Position) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !s.sealed {
@@ -448,7 +448,7 @@ func (l *Log) reopen(old *segment) (*segment, error) {
 
 // location says where in a segment the new entries go: after the place before, between the positions from and to.
 type location struct {
-	before   Place
+	before   Position
 	from, to int64
 }
 
@@ -457,7 +457,7 @@ type location struct {
 //
 // The entries get the durable mark that they would get if they were appended now. It is at least as high as the mark
 // that was damaged, and correct, so recovery can use it in the same way.
-func (r *repair) encode(s *segment, at location, use func(pos int64, b []byte) error) (Place, error) {
+func (r *repair) encode(s *segment, at location, use func(pos int64, b []byte) error) (Position, error) {
 	var b []byte
 	p, pos := at.before, at.from
 	for i := range r.want {

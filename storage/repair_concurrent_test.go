@@ -38,7 +38,7 @@ func TestRepairConcurrently(t *testing.T) {
 		"removal": {0, func(m *repairTest) { require.NoError(t, m.l.TruncatePrefix(m.segment(2).first())) },
 			func(m *repairTest, err error) { require.ErrorIs(t, err, ErrNoEntry) }},
 		"reset": {0, func(m *repairTest) {
-			require.NoError(t, m.l.Reset(Place{Index: 1000, Term: 20, Offset: 5000}, State{}))
+			require.NoError(t, m.l.Reset(Position{Index: 1000, Term: 20, Offset: 5000}, State{}))
 		},
 			func(m *repairTest, err error) { require.ErrorIs(t, err, ErrNoEntry) }},
 		"truncation before it": {2, func(m *repairTest) {
@@ -439,7 +439,7 @@ func TestRepairUnderLoad(t *testing.T) {
 	for i := range rounds {
 		repairOne(t, l, rng)
 		if i%10 == 9 {
-			require.NoError(t, l.TruncatePrefix((l.FirstPlace().Index+l.LastPlace().Index)/2))
+			require.NoError(t, l.TruncatePrefix((l.FirstPosition().Index+l.LastPosition().Index)/2))
 		}
 	}
 	close(stop)
@@ -455,7 +455,7 @@ func TestRepairUnderLoad(t *testing.T) {
 // repairOne damages a random entry and repairs it.
 func repairOne(t *testing.T, l *Log, rng *rand.Rand) {
 	t.Helper()
-	first, last := l.FirstPlace().Index+1, l.LastPlace().Index
+	first, last := l.FirstPosition().Index+1, l.LastPosition().Index
 	if last < first {
 		return
 	}

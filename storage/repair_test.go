@@ -76,7 +76,7 @@ func (m *repairTest) append(i int) {
 	}
 	_, err := m.l.AppendEntries(e).Wait()
 	require.NoError(m.t, err)
-	p, err := m.l.PlaceAfter(index - 1)
+	p, err := m.l.PositionAfter(index - 1)
 	require.NoError(m.t, err)
 	e.Offset = p.Offset
 	m.peer = append(m.peer, e)
@@ -174,7 +174,7 @@ func (m *repairTest) bad(l *Log) (bad []uint64) {
 func (m *repairTest) whole(l *Log) {
 	m.t.Helper()
 	require.Empty(m.t, m.bad(l))
-	require.EqualValues(m.t, len(m.peer), l.LastPlace().Index)
+	require.EqualValues(m.t, len(m.peer), l.LastPosition().Index)
 	var want []string
 	for i := range m.peer {
 		if m.peer[i].Kind != KindData {
@@ -278,9 +278,9 @@ func (m *repairTest) sameBut(before map[string][]byte, first, last uint64) {
 				break
 			}
 			if got, err := layout.ParseEntryHeader(after[name][pos:], sum); err == nil && first <= h.Index && h.Index <= last {
-				require.Less(m.t, got.Mark, h.Index)
-				require.GreaterOrEqual(m.t, got.Mark, h.Mark, "a repair must not lower the durable mark")
-				got.Mark = h.Mark
+				require.Less(m.t, got.DurableIndex, h.Index)
+				require.GreaterOrEqual(m.t, got.DurableIndex, h.DurableIndex, "a repair must not lower the durable mark")
+				got.DurableIndex = h.DurableIndex
 				got.Put(after[name][pos:], sum)
 			}
 			pos += int(layout.EntrySize(h.BodyLen))
@@ -610,12 +610,12 @@ func (m *repairTest) unchanged(before map[string][]byte, damage ...IndexRange) {
 // entry's header is undamaged.
 func TestRepairCompacted(t *testing.T) {
 	m := newRepairTest(t, vfs.NewMem(), Options{})
-	e := control(m.l.LastPlace().Index+1, 50, "body")
+	e := control(m.l.LastPosition().Index+1, 50, "body")
 	e.Born = 77
 	_, err := m.l.AppendEntries(e).Wait()
 	require.NoError(t, err)
 	m.peer = append(m.peer, e)
-	m.peer[len(m.peer)-1].Offset = m.l.LastPlace().Offset
+	m.peer[len(m.peer)-1].Offset = m.l.LastPosition().Offset
 	m.flip(e.Index, -1)
 	m.damaged(e.Index, IndexRange{e.Index, e.Index})
 	other := e
@@ -765,7 +765,7 @@ func TestRepairMark(t *testing.T) {
 		e, lease, err := m.l.ReadEntries(nil, index, index, MaxEntryBytes)
 		require.NoError(t, err)
 		lease.Release()
-		return e[0].Mark
+		return e[0].DurableIndex
 	}
 	durable := m.l.durable.Load()
 	require.Equal(t, m.segment(2).last.Index, durable)

@@ -60,7 +60,7 @@ func (m *partitionModel) checkScans(l *Log) {
 		m.checkRows(l, (*l.segments.Load())[i].first(), batches)
 	}
 
-	last := l.LastPlace().Index
+	last := l.LastPosition().Index
 	for range 10 {
 		after, last := m.rng.Uint64N(last+1), m.rng.Uint64N(last+1)
 		want, got := map[uint32]uint64{}, map[uint32]uint64{}
@@ -149,7 +149,7 @@ func TestScan(t *testing.T) {
 			case 0, 1:
 				l = m.reopen(l, &o)
 			case 2:
-				require.NoError(t, l.TruncatePrefix(l.FirstPlace().Index+rng.Uint64N(l.LastPlace().Index-l.FirstPlace().Index+1)))
+				require.NoError(t, l.TruncatePrefix(l.FirstPosition().Index+rng.Uint64N(l.LastPosition().Index-l.FirstPosition().Index+1)))
 			case 3, 4, 5:
 				o.Executor.(*executor.Manual).Step()
 			}
@@ -317,7 +317,7 @@ func BenchmarkScan(b *testing.B) {
 	l := benchmarkLog(b, Options{Sync: SyncNever()})
 	m := newEntryMaker(1000, 8, 1000, 80)
 	for l.Metrics().Bytes < 512<<20 {
-		require.NoError(b, l.WriteEntries(m.next(l.LastPlace().Index+1)))
+		require.NoError(b, l.WriteEntries(m.next(l.LastPosition().Index+1)))
 	}
 	require.NoError(b, l.Sync())
 	b.Run("ReadBatches", func(b *testing.B) {
@@ -337,7 +337,7 @@ func BenchmarkScan(b *testing.B) {
 	})
 	b.Run("PartitionEnds", func(b *testing.B) {
 		for b.Loop() {
-			require.NoError(b, l.PartitionEnds(0, l.LastPlace().Index, func(uint32) bool { return true }, func(uint32, uint64) {}))
+			require.NoError(b, l.PartitionEnds(0, l.LastPosition().Index, func(uint32) bool { return true }, func(uint32, uint64) {}))
 		}
 	})
 	b.Run("StartForSize", func(b *testing.B) {

@@ -32,7 +32,7 @@ type segment struct {
 	seed   layout.Seed // starts the checksums of its entries' headers
 	// cleaned says that entries, batches and records may be missing: see [Log.Clean]. Such a segment is always sealed.
 	cleaned bool
-	before  Place        // before the first entry
+	before  Position     // before the first entry
 	end     atomic.Int64 // position after the last readable entry
 	// checked has the number of each block of checkedBlock bytes in which a long entry starts whose body was verified.
 	checked bitSet
@@ -49,7 +49,7 @@ type segment struct {
 	foot int64
 
 	// Only the committer accesses these without Log.mu.
-	last   Place // after the last entry
+	last   Position // after the last entry
 	sealed bool
 }
 

@@ -24,7 +24,7 @@ var ErrOutdated = errors.New("the log has removed too many segments since the sn
 // methods may be called concurrently.
 type Snapshot struct {
 	dir   string
-	end   Place
+	end   Position
 	files []snapshotFile
 
 	segments []*segment
@@ -91,7 +91,7 @@ func (l *Log) snapshot(data func(saved []byte) ([]byte, error)) (*Snapshot, erro
 	end := l.written
 	if l.opts.ManualCommit && l.visible.shown != end.Index {
 		var err error
-		if end, err = l.PlaceAfter(l.visible.shown); err != nil {
+		if end, err = l.PositionAfter(l.visible.shown); err != nil {
 			return nil, fmt.Errorf("snapshot: %w", err)
 		}
 	}
@@ -148,7 +148,7 @@ func (snap *Snapshot) addWhole() {
 }
 
 // addPart adds the file of a segment, without the entries after end. growing says that the segment may be getting entries.
-func (snap *Snapshot) addPart(s *segment, end Place, growing bool) (err error) {
+func (snap *Snapshot) addPart(s *segment, end Position, growing bool) (err error) {
 	footer := layout.Footer{Last: end}
 	if !growing && s.last.Index <= end.Index {
 		footer = s.ownFooter()

@@ -64,7 +64,7 @@ func copySnapshot(snap *Snapshot) (*vfs.Mem, error) {
 func openCopy(disk *vfs.Mem) (*Log, error) {
 	l, err := Open("copy", Options{FS: disk, ManualCommit: true, ReadOnly: true})
 	if err == nil {
-		err = l.Commit(l.LastPlace().Index)
+		err = l.Commit(l.LastPosition().Index)
 	}
 	return l, err
 }
@@ -147,7 +147,7 @@ func TestSnapshotWhileInUse(t *testing.T) {
 	}
 	term := uint64(1)
 	run(1, func(rng *rand.Rand) error {
-		last := l.LastPlace()
+		last := l.LastPosition()
 		for i := range uint64(1 + rng.IntN(20)) { // entries that are never committed
 			if err := l.WriteEntries(data(last.Index+1+i, term, "never committed "+strings.Repeat("x", rng.IntN(500)))); err != nil {
 				return err
@@ -162,7 +162,7 @@ func TestSnapshotWhileInUse(t *testing.T) {
 				return err
 			}
 		}
-		return l.Commit(l.LastPlace().Index)
+		return l.Commit(l.LastPosition().Index)
 	})
 	run(10, func(rng *rand.Rand) error {
 		sealed := l.Sealed()
@@ -182,9 +182,9 @@ func TestSnapshotWhileInUse(t *testing.T) {
 		}
 		return err
 	})
-	run(20, func(*rand.Rand) error { return l.TruncatePrefix(l.LastPlace().Index / 4) })
+	run(20, func(*rand.Rand) error { return l.TruncatePrefix(l.LastPosition().Index / 4) })
 	run(22, func(rng *rand.Rand) error {
-		err := l.Repair(1+rng.Uint64N(l.LastPlace().Index+1), nil)
+		err := l.Repair(1+rng.Uint64N(l.LastPosition().Index+1), nil)
 		if errors.Is(err, ErrNoEntry) {
 			return nil
 		}

@@ -120,7 +120,7 @@ func (sf *stateFile) read(repair bool) error {
 	if s.Copies[0] != nil && s.Copies[1] != nil {
 		return &CorruptionError{Path: sf.path, Reason: "both copies of the state are damaged"}
 	}
-	sf.now, sf.mark, sf.maxMark = s.State, s.Mark, math.MaxUint64
+	sf.now, sf.mark, sf.maxMark = s.State, s.DurableIndex, math.MaxUint64
 	sf.recoveredHint = s.Hint
 	if !repair {
 		return nil
@@ -159,7 +159,7 @@ func (sf *stateFile) write(next layout.State) error {
 // but a crash of the machine may undo the save. After an error, the file may have either mark.
 func (sf *stateFile) saveMark(mark uint64, durably bool) error {
 	sf.maxMark, sf.markSynced = max(sf.maxMark, mark), false
-	if _, err := sf.file.WriteAt(layout.EncodeMark(mark), layout.MarkAt); err != nil {
+	if _, err := sf.file.WriteAt(layout.EncodeDurableIndex(mark), layout.DurableIndexAt); err != nil {
 		return fmt.Errorf("write durable mark: %w", err)
 	}
 	if durably {

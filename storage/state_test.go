@@ -184,7 +184,7 @@ func TestStateWithoutBlocks(t *testing.T) {
 		appendValue(t, l, fmt.Sprint(i))
 	}
 	fsys.full = true
-	last := l.LastPlace()
+	last := l.LastPosition()
 	require.NoError(t, l.TruncateSuffix(last.Index-1))
 	require.NoError(t, l.Close())
 }
@@ -248,8 +248,8 @@ func TestLogBecomesSharedDuringOpen(t *testing.T) {
 // termsOf returns the terms of all entries.
 func termsOf(t *testing.T, l *Log) (terms []uint64) {
 	t.Helper()
-	for index := l.FirstPlace().Index + 1; index <= l.LastPlace().Index; index++ {
-		p, err := l.PlaceAfter(index)
+	for index := l.FirstPosition().Index + 1; index <= l.LastPosition().Index; index++ {
+		p, err := l.PositionAfter(index)
 		require.NoError(t, err)
 		terms = append(terms, p.Term)
 	}
@@ -285,7 +285,7 @@ func TestTermsWithoutReplication(t *testing.T) {
 		}
 		l := open(t, "d", o)
 		require.Equal(t, want, termsOf(t, l))
-		last := l.LastPlace()
+		last := l.LastPosition()
 		require.NoError(t, l.WriteEntries(control(last.Index+1, last.Term, "the caller decides")))
 		require.NoError(t, l.Close())
 		report, _, err := VerifyFiles(t.Context(), mem, "d")

@@ -15,13 +15,13 @@ type Stored struct {
 	Through uint64
 	// Upto is the last place up to there that the log knows, at which a copy of the log can end. It is zero if the log knows
 	// none after the index that was asked for.
-	Upto Place
+	Upto Position
 }
 
 // ReadStored returns entries as they are stored, with all gaps, to copy them to another log: those after index after, up
 // to index last, until they would exceed maxBytes together. They come from one segment. It returns at least one entry,
 // even if that is longer, unless all were removed up to Stored.Through. Without entries, the lease need not be released.
-// Unlike other methods, ReadStored also finds entries before the base: see [Log.FirstPlace].
+// Unlike other methods, ReadStored also finds entries before the base: see [Log.FirstPosition].
 //
 // ReadStored returns only committed entries. If there are none after index after, Through is after. Entries that
 // retention has removed count as a gap. The checksums are verified, as in [Log.ReadEntries]. ReadStored stops
@@ -119,7 +119,7 @@ func (s *segment) readStored(after, last uint64, maxBytes int) (out Stored, err 
 		out.Bytes = s.b[from:to:to]
 	}
 	if out.Upto.Index <= after {
-		out.Upto = Place{}
+		out.Upto = Position{}
 	}
 	return out, nil
 }
@@ -268,7 +268,7 @@ func (w *SegmentWriter) AddEntry(e *Entry) error {
 	if err := w.w.log.closing(); err != nil {
 		return err
 	}
-	h := layout.EntryHeader{Index: e.Index, Offset: e.Offset, Term: e.Term, Chain: e.Chain, Mark: e.Mark, Span: e.Span,
+	h := layout.EntryHeader{Index: e.Index, Offset: e.Offset, Term: e.Term, ChainHash: e.ChainHash, DurableIndex: e.DurableIndex, Span: e.Span,
 		BodyCRC: e.Checksum, BornCRC: e.Born, Kind: uint8(e.Kind)}
 	err := h.Continues(w.w.at, true)
 	if err == nil {
@@ -291,7 +291,7 @@ func (w *SegmentWriter) AddEntry(e *Entry) error {
 // errors, the segment was discarded. The log is unchanged, except after ErrFailed: then it must be opened again, and may
 // have the segment. ErrNotNext means that last is not possible, or that the end of the log has changed since Extend.
 // ErrNotSealed means that the segment to be replaced was removed or cleaned.
-func (w *SegmentWriter) Finish(last Place) error {
+func (w *SegmentWriter) Finish(last Position) error {
 	c := w.w
 	if c == nil {
 		return errFinished
@@ -307,7 +307,7 @@ func (w *SegmentWriter) Finish(last Place) error {
 	return nil
 }
 
-func (w *SegmentWriter) finish(last Place) error {
+func (w *SegmentWriter) finish(last Position) error {
 	l, c := w.w.log, w.w
 	letGo, err := l.holdOpen()
 	if err != nil {
@@ -349,7 +349,7 @@ func (l *Log) extend(s *segment) error {
 	if err := l.nameCleaned(nil, s); err != nil {
 		return err
 	}
-	l.raiseBase(new(Place(s.last)))
+	l.raiseBase(new(Position(s.last)))
 	l.publishNext(s)
 	l.active, l.written = s, s.last
 	l.tail = tail{place: s.last, kind: l.tail.kind}

@@ -240,7 +240,7 @@ func TestSummariesFollowRetention(t *testing.T) {
 	require.Equal(t, []uint64{2, 3}, l.offsets(quiet))
 	l.wait()
 	require.Equal(t, []string{layout.SummaryName(20), layout.SummaryName(25), layout.SummaryName(33)}, l.files())
-	require.NoError(t, l.Reset(Place{Index: 100, Term: 1, Offset: 1000}, State{}))
+	require.NoError(t, l.Reset(Position{Index: 100, Term: 1, Offset: 1000}, State{}))
 	require.Empty(t, l.files())
 }
 
@@ -255,7 +255,7 @@ func TestUnsealedSegmentsAreBounded(t *testing.T) {
 
 // FuzzSummary parses arbitrary files.
 func FuzzSummary(f *testing.F) {
-	s := layout.Summary{Segments: []layout.Summarized{{Last: Place{Index: 1}, End: 128, Footer: 512}}, Filter: []uint64{1}}
+	s := layout.Summary{Segments: []layout.Summarized{{Last: Position{Index: 1}, End: 128, Footer: 512}}, Filter: []uint64{1}}
 	s.Postings = (&layout.Posting{}).AppendTo(nil)
 	f.Add(append(s.EncodeHead(len(s.Postings)/layout.PostingSize), s.Postings...))
 	f.Fuzz(func(t *testing.T, b []byte) {

@@ -20,7 +20,7 @@ import (
 // The bytes of removed entries may stay in their segment's file, unreachable, until the segment is removed.
 //
 // Errors: after ErrCommitted (an entry to be removed is committed), *IndexError (last is before the base, see
-// [Log.FirstPlace]), ErrClosed, ErrReadOnly, and most others, nothing has changed. After ErrFailed, the log must be opened again,
+// [Log.FirstPosition]), ErrClosed, ErrReadOnly, and most others, nothing has changed. After ErrFailed, the log must be opened again,
 // and may still have some of the entries.
 func (l *Log) TruncateSuffix(last uint64) error {
 	l.mu.Lock()
@@ -35,7 +35,7 @@ func (l *Log) TruncateSuffix(last uint64) error {
 	case last < l.visible.committed:
 		return fmt.Errorf("truncate after entry %d: %w up to %d", last, ErrCommitted, l.visible.committed)
 	}
-	p, err := l.PlaceAfter(last)
+	p, err := l.PositionAfter(last)
 	if err != nil {
 		return fmt.Errorf("truncate after entry %d: %w", last, err)
 	}
@@ -54,7 +54,7 @@ func (l *Log) TruncateSuffix(last uint64) error {
 // contains p. A crash in between leaves a log that ends at p or later. No entry is overwritten, since readers may have
 // leases. If it returns an error and final is false, nothing has changed. l.mu is held all the time, and nothing else
 // runs.
-func (l *Log) truncateAfter(p Place) (final bool, err error) {
+func (l *Log) truncateAfter(p Position) (final bool, err error) {
 	segments := *l.segments.Load()
 	n := len(segments)
 	for n > 0 && segments[n-1].before.Index >= p.Index {
@@ -107,7 +107,7 @@ func (l *Log) truncateAfter(p Place) (final bool, err error) {
 }
 
 // shorten returns a segment with the file of old that ends at p. It writes nothing.
-func (l *Log) shorten(old *segment, p Place) (s *segment, err error) {
+func (l *Log) shorten(old *segment, p Position) (s *segment, err error) {
 	end, err := old.positionAfter(p.Index)
 	if err != nil {
 		return nil, err
@@ -197,7 +197,7 @@ func (l *Log) tailOf(s *segment) tail {
 	if s.sealed || s.foot > 0 || s.partitions.live.Load() == nil {
 		return tail{place: s.last, kind: l.tail.kind}
 	}
-	return tail{place: s.last, kind: l.tail.kind, pos: s.end.Load(), room: layout.Room(int64(len(s.b))), seed: s.seed,
+	return tail{place: s.last, kind: l.tail.kind, pos: s.end.Load(), room: layout.FreeSpace(int64(len(s.b))), seed: s.seed,
 		start: s.before, created: s.created}
 }
 
@@ -296,7 +296,7 @@ func (s *segment) positionAfter(index uint64) (pos int64, err error) {
 //
 // Errors: if p's index or offset is larger than 2^62, or after ErrTooLarge (state.Data is longer than MaxStateBytes),
 // ErrClosed or ErrReadOnly, nothing has changed. After ErrFailed, the log must be opened again.
-func (l *Log) Reset(p Place, state State) error {
+func (l *Log) Reset(p Position, state State) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	defer l.quiesce()()
@@ -497,7 +497,7 @@ func (l *Log) dropFirst(k int) error {
 }
 
 // raiseBase makes p the base, unless that is later already. l.mu is held.
-func (l *Log) raiseBase(p *Place) {
+func (l *Log) raiseBase(p *Position) {
 	if p.Index > l.base.Load().Index {
 		l.base.Store(p)
 	}

@@ -28,10 +28,10 @@ func TestTruncateSuffix(t *testing.T) {
 		require.Greater(t, len(*l.segments.Load()), 2)
 		rec, lease, err := l.Read(99)
 		require.NoError(t, err)
-		want, err := l.PlaceAfter(index)
+		want, err := l.PositionAfter(index)
 		require.NoError(t, err)
 		require.NoError(t, l.TruncateSuffix(index))
-		require.Equal(t, want, l.LastPlace())
+		require.Equal(t, want, l.LastPosition())
 		checkAll(t, l, int(index))
 		_, _, err = l.Read(index)
 		require.ErrorIs(t, err, ErrOutOfRange)
@@ -82,7 +82,7 @@ func TestTruncateSuffixInSegmentOfAnySize(t *testing.T) {
 			require.NoError(t, l.TruncateSuffix(4))
 			o.FS = mem.Crash(nil)
 			l = open(t, "d", o)
-			require.EqualValues(t, 4, l.LastPlace().Index)
+			require.EqualValues(t, 4, l.LastPosition().Index)
 			require.NoError(t, l.Close())
 		})
 	}
@@ -311,7 +311,7 @@ func TestTruncatePrefixSeals(t *testing.T) {
 		appendValue(t, l, recordValue(0))
 	}
 	require.Empty(t, l.Sealed())
-	require.NoError(t, l.TruncatePrefix(l.LastPlace().Index))
+	require.NoError(t, l.TruncatePrefix(l.LastPosition().Index))
 	require.Equal(t, 1, l.Metrics().Segments)
 }
 
@@ -349,9 +349,9 @@ func TestRetention(t *testing.T) {
 			require.NoError(t, appendControl(l, 1000))
 		}
 		ex.Advance(30 * time.Minute)
-		require.Zero(t, l.FirstPlace().Index)
+		require.Zero(t, l.FirstPosition().Index)
 		ex.Advance(time.Hour)
-		require.Greater(t, l.FirstPlace().Index, uint64(50))
+		require.Greater(t, l.FirstPosition().Index, uint64(50))
 		require.NoError(t, l.Close())
 	})
 	t.Run("keeps uncommitted entries", func(t *testing.T) {
@@ -382,20 +382,20 @@ func TestReset(t *testing.T) {
 	rec, lease, err := l.Read(7)
 	require.NoError(t, err)
 	require.NoError(t, l.SetState(State{Data: []byte("old")}))
-	for _, p := range []Place{{Index: 1000, Term: 9, Offset: 5000, Chain: 77}, {Index: 500, Term: 7, Offset: 20, Chain: 3}} {
+	for _, p := range []Position{{Index: 1000, Term: 9, Offset: 5000, ChainHash: 77}, {Index: 500, Term: 7, Offset: 20, ChainHash: 3}} {
 		state := fmt.Sprint("of ", p.Index)
 		require.NoError(t, l.Reset(p, State{Data: []byte(state)}))
-		require.Equal(t, p, l.LastPlace())
-		require.Equal(t, p, l.FirstPlace())
+		require.Equal(t, p, l.LastPosition())
+		require.Equal(t, p, l.FirstPosition())
 		require.Equal(t, recordValue(7), string(rec.Value), "under a lease")
 		_, _, err = l.Read(7)
 		require.ErrorIs(t, err, ErrOutOfRange)
 		require.NoError(t, l.Close())
 		l = open(t, "d", o)
-		require.Equal(t, p, l.LastPlace())
+		require.Equal(t, p, l.LastPosition())
 		require.Equal(t, state, string(l.State().Data))
 		require.Equal(t, p.Offset, appendValue(t, l, "next"))
-		require.Equal(t, p.Index+1, l.LastPlace().Index)
+		require.Equal(t, p.Index+1, l.LastPosition().Index)
 		require.NoError(t, l.Close())
 		l = open(t, "d", o)
 		require.Equal(t, "next", readValue(t, l, p.Offset))
@@ -409,17 +409,17 @@ func TestRejectedTruncations(t *testing.T) {
 	l := open(t, "d", Options{FS: vfs.NewMem(), SegmentBytes: MinSegmentBytes})
 	require.NoError(t, l.TruncateSuffix(5), "there are no such entries")
 	require.NoError(t, l.TruncatePrefix(5))
-	require.NoError(t, l.Reset(Place{Index: 10, Term: 2, Offset: 4}, State{}))
+	require.NoError(t, l.Reset(Position{Index: 10, Term: 2, Offset: 4}, State{}))
 	appendValue(t, l, "a")
 	require.ErrorIs(t, l.TruncateSuffix(9), ErrNoEntry)
 	require.NoError(t, l.TruncateSuffix(10))
-	require.Equal(t, l.FirstPlace(), l.LastPlace())
+	require.Equal(t, l.FirstPosition(), l.LastPosition())
 	require.Error(t, l.SetState(State{Data: make([]byte, MaxStateBytes+1)}))
 	require.NoError(t, l.SetState(State{Data: make([]byte, MaxStateBytes)}))
-	require.ErrorIs(t, l.Reset(Place{}, State{Data: make([]byte, MaxStateBytes+1)}), ErrTooLarge)
-	require.EqualValues(t, 10, l.LastPlace().Index)
+	require.ErrorIs(t, l.Reset(Position{}, State{Data: make([]byte, MaxStateBytes+1)}), ErrTooLarge)
+	require.EqualValues(t, 10, l.LastPosition().Index)
 	require.NoError(t, l.Close())
-	for name, err := range map[string]error{"suffix": l.TruncateSuffix(0), "prefix": l.TruncatePrefix(0), "reset": l.Reset(Place{}, State{}), "state": l.SetState(State{})} {
+	for name, err := range map[string]error{"suffix": l.TruncateSuffix(0), "prefix": l.TruncatePrefix(0), "reset": l.Reset(Position{}, State{}), "state": l.SetState(State{})} {
 		require.ErrorIs(t, err, ErrClosed, name)
 	}
 }
@@ -494,12 +494,12 @@ func TestTruncateUnderLoad(t *testing.T) {
 		})
 	}
 	for i := range 60 {
-		last := l.LastPlace()
-		begin := l.FirstPlace()
+		last := l.LastPosition()
+		begin := l.FirstPosition()
 		if last.Index > begin.Index+20 {
 			require.NoError(t, l.TruncateSuffix(last.Index-uint64(i%20)))
 		}
-		require.NoError(t, l.TruncatePrefix((l.FirstPlace().Index+l.LastPlace().Index)/2))
+		require.NoError(t, l.TruncatePrefix((l.FirstPosition().Index+l.LastPosition().Index)/2))
 	}
 	close(stop)
 	for range 3 {
@@ -529,7 +529,7 @@ func TestReadDuringReset(t *testing.T) {
 		}
 	}()
 	for i := range uint64(200) {
-		require.NoError(t, l.Reset(Place{Index: 50 + i, Term: 1, Offset: 2000 + i}, State{}))
+		require.NoError(t, l.Reset(Position{Index: 50 + i, Term: 1, Offset: 2000 + i}, State{}))
 		appendValue(t, l, "y")
 	}
 	close(stop)

@@ -90,8 +90,8 @@ type logVerify struct {
 	paced  int64                   // report.Bytes at the last call of pace
 	tell   func(*CorruptionError)
 	report Report
-	at     Place // after the last entry read
-	known  bool  // at is valid: the entry before was neither removed nor damaged
+	at     Position // after the last entry read
+	known  bool     // at is valid: the entry before was neither removed nor damaged
 	file   layout.Source
 }
 

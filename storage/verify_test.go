@@ -60,9 +60,9 @@ func TestLogVerifyWhileAppending(t *testing.T) {
 			appendValue(t, l, fmt.Sprint(i, strings.Repeat("z", i%700)))
 			switch i % 400 {
 			case 200:
-				require.NoError(t, l.TruncateSuffix(l.LastPlace().Index-20))
+				require.NoError(t, l.TruncateSuffix(l.LastPosition().Index-20))
 			case 399:
-				require.NoError(t, l.TruncatePrefix(l.LastPlace().Index-100))
+				require.NoError(t, l.TruncatePrefix(l.LastPosition().Index-100))
 			}
 		}
 	})

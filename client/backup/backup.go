@@ -141,7 +141,7 @@ func ToBucket(ctx context.Context, from *client.Backup, to bucket.Bucket, o Opti
 		}
 		defer unlock()
 	}
-	contents, err := repository.Survey(ctx, to, repository.Transfer{Parallel: parallel})
+	contents, err := repository.List(ctx, to, repository.Transfer{Parallel: parallel})
 	if err != nil {
 		return Result{}, err
 	}
@@ -149,15 +149,15 @@ func ToBucket(ctx context.Context, from *client.Backup, to bucket.Bucket, o Opti
 		return Result{}, fmt.Errorf("write to %s: %w", to, err)
 	}
 	count := &counter{report: o.Progress}
-	base, sent, err := contents.WriteBase(ctx, source, repository.BaseOptions{
+	base, sent, err := contents.WriteBaseBackup(ctx, source, repository.BaseBackupOptions{
 		Transfer: repository.Transfer{Parallel: parallel, Progress: count.add}, Time: began, Origin: origin, Sending: count.begin,
 	})
 	if err != nil {
 		return Result{}, blame(from, fmt.Errorf("write to %s: %w", to, err))
 	}
 	r := Result{Path: pathOf(to, base), EndOffset: from.EndOffset(), Bytes: base.Size(), Copied: sent}
-	first := firstKept(contents.Bases, o.Keep)
-	for _, old := range contents.Bases[:first] {
+	first := firstKept(contents.BaseBackups, o.Keep)
+	for _, old := range contents.BaseBackups[:first] {
 		r.Removed = append(r.Removed, pathOf(to, old))
 	}
 	now := time.Now()
@@ -182,7 +182,7 @@ func clusterOf(ctx context.Context, from *client.Backup) (cluster repository.Clu
 // checkAhead refuses a backup that has fewer records than an earlier one of its cluster. A restore would prefer the new backup, and
 // Options.Keep would remove the only copy of the later records.
 func checkAhead(contents *repository.Contents, from *client.Backup, origin repository.Cluster) error {
-	for _, base := range contents.Bases {
+	for _, base := range contents.BaseBackups {
 		if base.Origin() == origin && base.End.Offset > from.EndOffset() {
 			return fmt.Errorf("%w, at global offset %d instead of %d: if the node lags, try again later; "+
 				"if its disk was rolled back, restore backup %s, or choose another directory", ErrBehind, from.EndOffset(), base.End.Offset, base.Name)
@@ -191,12 +191,14 @@ func checkAhead(contents *repository.Contents, from *client.Backup, origin repos
 	return nil
 }
 
-func pathOf(b bucket.Bucket, base *repository.Base) string { return b.String() + "/" + base.Key() }
+func pathOf(b bucket.Bucket, base *repository.BaseBackup) string {
+	return b.String() + "/" + base.Key()
+}
 
 // firstKept returns the position of the oldest of the last keep undamaged bases. If keep is 0, that is the oldest of all.
-func firstKept(bases []*repository.Base, keep int) int {
-	for i := len(bases) - 1; i > 0; i-- {
-		if bases[i].Err == nil {
+func firstKept(baseBackups []*repository.BaseBackup, keep int) int {
+	for i := len(baseBackups) - 1; i > 0; i-- {
+		if baseBackups[i].Err == nil {
 			keep--
 			if keep == 0 {
 				return i

@@ -55,9 +55,9 @@ func toDirectory(t *testing.T, c *client.Client, dir string, o Options) (Result,
 
 // survey returns the contents of a directory, and the paths of its backups.
 func survey(t *testing.T, dir string) (c *repository.Contents, paths []string) {
-	c, err := repository.Survey(t.Context(), bucket.Dir{Path: dir}, repository.Transfer{})
+	c, err := repository.List(t.Context(), bucket.Dir{Path: dir}, repository.Transfer{})
 	require.NoError(t, err)
-	for _, base := range c.Bases {
+	for _, base := range c.BaseBackups {
 		paths = append(paths, filepath.Join(dir, base.Key()))
 	}
 	return c, paths
@@ -65,12 +65,12 @@ func survey(t *testing.T, dir string) (c *repository.Contents, paths []string) {
 
 // open reads an archive, or a backup in a directory.
 func open(t *testing.T, path string) (*rebuild.Source, error) {
-	dir, base := repository.CutBase(path)
+	dir, base := repository.SplitLocation(path)
 	if base == "" {
 		return rebuild.Open(t.Context(), path, rebuild.Options{})
 	}
 	c, _ := survey(t, dir)
-	plan, err := c.Plan(repository.Point{Base: base})
+	plan, err := c.Plan(repository.Point{BaseBackup: base})
 	require.NoError(t, err)
 	return rebuild.Inspect(t.Context(), plan, rebuild.Options{})
 }

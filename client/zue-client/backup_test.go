@@ -23,13 +23,13 @@ import (
 
 // openBackup reads an archive, or a backup in a directory.
 func openBackup(t *testing.T, path string) (*rebuild.Source, error) {
-	dir, base := repository.CutBase(path)
+	dir, base := repository.SplitLocation(path)
 	if base == "" {
 		return rebuild.Open(t.Context(), path, rebuild.Options{})
 	}
-	c, err := repository.Survey(t.Context(), bucket.Dir{Path: dir}, repository.Transfer{})
+	c, err := repository.List(t.Context(), bucket.Dir{Path: dir}, repository.Transfer{})
 	require.NoError(t, err)
-	plan, err := c.Plan(repository.Point{Base: base})
+	plan, err := c.Plan(repository.Point{BaseBackup: base})
 	require.NoError(t, err)
 	return rebuild.Inspect(t.Context(), plan, rebuild.Options{})
 }
@@ -121,7 +121,7 @@ func TestListBackups(t *testing.T) {
 		require.Regexp(t, "^"+dir+` has 2 backups, in .*\n\nbase +time +end offset +size\n(00000[12]-\S+ +\S+Z +2 +.*B\n){2}$`, backup(exitOK, "list", location))
 	}
 	require.Contains(t, backup(exitUsage, "verify", dir), "zue-server verify")
-	require.Regexp(t, `^{"location":"[^"]+","bytes":\d+,"bases":\[{"name":"000001-[^"]+","time":"[^"]+","end_offset":2,"bytes":\d+},.*"problems":\[]}\n$`,
+	require.Regexp(t, `^{"location":"[^"]+","bytes":\d+,"base_backups":\[{"name":"000001-[^"]+","time":"[^"]+","end_offset":2,"bytes":\d+},.*"problems":\[]}\n$`,
 		backup(exitOK, "list", dir, "--json"))
 
 	segments, err := filepath.Glob(dir + "/segments/000001*/*")
@@ -145,17 +145,17 @@ func TestListContinuousBackup(t *testing.T) {
 	snap, err := log.Snapshot(func(saved []byte) ([]byte, error) { return saved, nil })
 	require.NoError(t, err)
 	defer snap.Release()
-	c, err := repository.Survey(t.Context(), b, repository.Transfer{})
+	c, err := repository.List(t.Context(), b, repository.Transfer{})
 	require.NoError(t, err)
-	base, _, err := c.WriteBase(t.Context(), repository.Source{Files: snap.Files(), ReadAt: snap.ReadAt},
-		repository.BaseOptions{Cluster: 7, Time: time.Date(2020, 1, 15, 8, 0, 0, 5e8, time.UTC)})
+	base, _, err := c.WriteBaseBackup(t.Context(), repository.Source{Files: snap.Files(), ReadAt: snap.ReadAt},
+		repository.BaseBackupOptions{Cluster: 7, Time: time.Date(2020, 1, 15, 8, 0, 0, 5e8, time.UTC)})
 	require.NoError(t, err)
 	_, err = log.Append(storage.Record{}, storage.Record{})
 	require.NoError(t, err)
 	entries, err := log.Excerpt(base.End.Index, math.MaxUint64, math.MaxInt, nil)
 	require.NoError(t, err)
 	defer entries.Release()
-	_, err = repository.WritePieces(t.Context(), b, []repository.Upload{{Piece: repository.Piece{Cluster: 7}, Entries: entries}}, repository.Transfer{})
+	_, err = repository.WriteArchivedSegments(t.Context(), b, []repository.Upload{{ArchivedSegment: repository.ArchivedSegment{Cluster: 7}, Entries: entries}}, repository.Transfer{})
 	require.NoError(t, err)
 	require.NoError(t, repository.WriteHead(t.Context(), b, 7, entries.Last))
 

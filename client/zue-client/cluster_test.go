@@ -47,15 +47,15 @@ func fill(t *testing.T, c *wiretest.Cluster, records int) {
 // forge makes node 2 return other chains from the entry with an offset on, as if its log differed.
 func forge(t *testing.T, c *wiretest.Cluster, direct *client.Client, offset uint64) {
 	c.Hook(func(node int, f wire.Frame) *wiretest.Action {
-		if node != 2 || !wiretest.Calls(f, api.GetChain) {
+		if node != 2 || !wiretest.Calls(f, api.GetHash) {
 			return nil
 		}
 		request, err := wiretest.Argument[api.GlobalOffset](f)
 		require.NoError(t, err)
-		at, err := direct.Chain(t.Context(), request.Offset)
+		at, err := direct.HashAt(t.Context(), request.Offset)
 		require.NoError(t, err)
 		if at.Next > offset {
-			at.Chain++
+			at.ChainHash++
 		}
 		return wiretest.Result(at)
 	})
@@ -66,7 +66,7 @@ func TestAppendsGoToTheLeader(t *testing.T) {
 	c := wiretest.StartCluster(t, 3)
 	require.Equal(t, ok("0\n"), at(t, c.Nodes[2], "append", "k v"))
 	require.Equal(t, ok("stored 3 records in default/0, at offsets 1 to 3\n"), at(t, c.Nodes[1], "produce", "default"))
-	got := at(t, c.Nodes[1], "bench", "--work produce --clients 2 --duration 20ms")
+	got := at(t, c.Nodes[1], "bench", "--workload produce --clients 2 --duration 20ms")
 	require.Equal(t, exitOK, got.code, got.stderr)
 	require.Equal(t, ok("1\n"), at(t, c.Nodes[2], "read", "1"))
 
@@ -122,7 +122,7 @@ func TestNodeThatIsDown(t *testing.T) {
 	others := "--nodes " + c.Nodes[1].Address() + "," + c.Nodes[0].Address()
 	for _, args := range [][2]string{
 		{"append", "k v"}, {"produce", "default"}, {"consume", "default"}, {"read", "0"}, {"status", ""},
-		{"bench", "--work read --clients 1 --duration 5ms"}, {"cluster transfer", "1"}, {"cluster remove", "9"},
+		{"bench", "--workload read --clients 1 --duration 5ms"}, {"cluster transfer", "1"}, {"cluster remove", "9"},
 	} {
 		got := at(t, c.Nodes[2], args[0], args[1]+" "+others)
 		require.Equal(t, exitOK, got.code, "%v: %s", args, got.stderr)
@@ -285,13 +285,15 @@ func TestVerifyFindsADifference(t *testing.T) {
 	forge(t, c, direct, 517) // in the entry of 516 to 519
 	got := at(t, c.Nodes[0], "cluster verify", "--json")
 	var v struct {
-		Offset *uint64                  `json:"offset"`
-		Places []struct{ Chain string } `json:"places"`
+		Offset    *uint64 `json:"offset"`
+		Positions []struct {
+			ChainHash string `json:"chain_hash"`
+		} `json:"positions"`
 	}
 	require.NoError(t, json.Unmarshal([]byte(got.stdout), &v))
 	require.EqualValues(t, 516, *v.Offset)
-	require.Len(t, v.Places, 3)
-	require.NotEqual(t, v.Places[0].Chain, v.Places[1].Chain)
+	require.Len(t, v.Positions, 3)
+	require.NotEqual(t, v.Positions[0].ChainHash, v.Positions[1].ChainHash)
 	require.Equal(t, exitOK, at(t, c.Nodes[0], "cluster verify", "--to 516").code)
 	require.Contains(t, at(t, c.Nodes[0], "cluster verify", "--from 600").stdout, "DIFFER from global offset 600 on (compared 600 to 999)\n  this is the first compared offset: they may also differ before it\n")
 }
@@ -313,7 +315,7 @@ func TestVerifyChoosesOffsets(t *testing.T) {
 
 	asked := 0
 	c.Hook(func(node int, f wire.Frame) *wiretest.Action { // as if retention had removed the offset
-		if wiretest.Calls(f, api.GetChain) {
+		if wiretest.Calls(f, api.GetHash) {
 			if asked++; asked == 1 {
 				return wiretest.Refuse(wire.CodeInvalidOffset, "before the first")
 			}

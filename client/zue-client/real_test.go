@@ -140,7 +140,7 @@ func TestClosedOutput(t *testing.T) {
 	t.Parallel()
 	port, _ := startServer(t, "a", "b")
 	for _, args := range []string{
-		"read 0", "consume default", "consume default --follow", "consume default --group g", "status", "bench --work read --clients 1 --duration 1ms",
+		"read 0", "consume default", "consume default --follow", "consume default --group g", "status", "bench --workload read --clients 1 --duration 1ms",
 	} {
 		words := strings.Fields(args)
 		words = harness.ClientArgs(words[0], "127.0.0.1:"+port, words[1:]...)
@@ -170,12 +170,12 @@ func TestStatusCommand(t *testing.T) {
 func TestBenchCommand(t *testing.T) {
 	t.Parallel()
 	port, server := startServer(t)
-	got := runCommand(t.Context(), nil, "bench", "--nodes", "127.0.0.1:"+port, "--work", "read")
+	got := runCommand(t.Context(), nil, "bench", "--nodes", "127.0.0.1:"+port, "--workload", "read")
 	require.Equal(t, exitFailed, got.code)
 	require.Contains(t, got.stderr, "default/0 is empty")
 	for _, args := range []string{
-		"--clients 2 --pipeline 3", "--work produce --clients 2 --pipeline 4", "--work read --clients 2", "--rate 500 --clients 2",
-		"--work produce --rate 5000 --clients 1",
+		"--clients 2 --pipeline 3", "--workload produce --clients 2 --pipeline 4", "--workload read --clients 2", "--rate 500 --clients 2",
+		"--workload produce --rate 5000 --clients 1",
 	} {
 		before := server.Status().EndOffset
 		args := append([]string{"bench", "--nodes", "127.0.0.1:" + port, "--duration", "100ms", "--json"}, strings.Fields(args)...)
@@ -196,7 +196,7 @@ func TestBenchCommand(t *testing.T) {
 	}
 	got = runCommand(t.Context(), nil, "bench", "--nodes", "127.0.0.1:"+port, "--duration", "50ms", "--clients", "1")
 	require.Regexp(t, `(?m)^throughput +\d+ records/s`, got.stdout)
-	got = runCommand(t.Context(), nil, "bench", "--nodes", "127.0.0.1:"+port, "--work", "dance", "--clients", "0")
+	got = runCommand(t.Context(), nil, "bench", "--nodes", "127.0.0.1:"+port, "--workload", "dance", "--clients", "0")
 	require.Equal(t, exitUsage, got.code)
-	require.Contains(t, got.stderr, "--work dance: must be append, produce or read; --clients 0: must be at least 1\n")
+	require.Contains(t, got.stderr, "--workload dance: must be append, produce or read; --clients 0: must be at least 1\n")
 }

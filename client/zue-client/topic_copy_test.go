@@ -62,7 +62,7 @@ func TestCopyTopic(t *testing.T) {
 
 	to, err := target.Topic(ctx, "orders")
 	require.NoError(t, err)
-	ends, err := to.Barrier(ctx)
+	ends, err := to.ReadIndex(ctx)
 	require.NoError(t, err)
 	require.Equal(t, []uint64{0, 4, 0}, ends)
 	usage, err := to.Usage(ctx)

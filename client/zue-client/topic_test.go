@@ -198,12 +198,12 @@ func TestBenchWithTopics(t *testing.T) {
 	})
 	require.Empty(t, s.Records())
 	require.Equal(t, exitOK, at(t, s, "append", "--topic bench-1 k v").code) // the random appends may have missed this topic
-	for _, args := range []string{"--topics 50 --work produce", "--topic bench-1 --work read", "--topic bench-1", "--topic bench-1 --partition 0 --work produce"} {
+	for _, args := range []string{"--topics 50 --workload produce", "--topic bench-1 --workload read", "--topic bench-1", "--topic bench-1 --partition 0 --workload produce"} {
 		got := at(t, s, "bench", args+" --clients 2 --duration 20ms --json")
 		require.Equal(t, exitOK, got.code, got.stderr)
 	}
 	require.Equal(t, exitOK, at(t, s, "topic create", "empty").code)
-	requireFailure(t, s, "empty/0 is empty: append records before you read", at(t, s, "bench", "--topic empty --work read"))
+	requireFailure(t, s, "empty/0 is empty: append records before you read", at(t, s, "bench", "--topic empty --workload read"))
 }
 
 func TestStatusShowsTopics(t *testing.T) {

@@ -97,13 +97,13 @@ func (s transactionServer) requireReadable(topic string, values ...string) {
 	defer c.Close()
 	found, err := c.Topic(ctx, topic)
 	require.NoError(t, err)
-	ends, err := found.Barrier(ctx)
+	ends, err := found.ReadIndex(ctx)
 	require.NoError(t, err)
-	logEnd, err := c.Log().Barrier(ctx)
+	logEnd, err := c.Log().ReadIndex(ctx)
 	require.NoError(t, err)
 	st, err := c.Status(ctx)
 	require.NoError(t, err)
-	_, err = c.Chain(ctx, st.CommittedOffset-1) // "cluster verify" also compares the entries that readers do not get
+	_, err = c.HashAt(ctx, st.CommittedOffset-1) // "cluster verify" also compares the entries that readers do not get
 	require.NoError(t, err)
 	want := strings.Join(values, "")
 	for _, maxBytes := range []int{1, 1 << 20} {

@@ -22,7 +22,7 @@ func (c *Cluster) Bucket() (found []Problem) {
 		add("%s", damagedLog(b))
 	case b.Problem != "":
 		add("a request to the bucket %s has failed (%s): if this lasts, check the bucket, and the rights to write, list and delete", b.Location, b.Problem)
-	case isLate(b) && b.NewestBase == 0:
+	case isLate(b) && b.NewestBaseBackup == 0:
 		add("the first base for the bucket %s is still being uploaded after %s, so no restore is possible yet: let it finish", b.Location, lag(b))
 	case isLate(b):
 		add("a restore from the bucket %s lacks the last %s, until a new base is uploaded: let it finish", b.Location, lag(b))
@@ -57,7 +57,7 @@ func uploadWarning(b *api.BucketStatus) string {
 		return damagedLog(b)
 	case isLate(b) && b.Problem != "":
 		return fmt.Sprintf("the upload to the bucket %s lags by %s (%s): check the bucket, the credentials and the network", b.Location, lag(b), b.Problem)
-	case isLate(b) && !b.NeedsBase:
+	case isLate(b) && !b.NeedsBaseBackup:
 		return fmt.Sprintf("the upload to the bucket %s lags by %s: if this lasts, check the speed of the bucket and the network, or raise --bucket-interval", b.Location, lag(b))
 	}
 	return ""

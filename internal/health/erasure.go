@@ -65,8 +65,8 @@ func oldDirectoryProblem(dir string) string {
 func (c *Cluster) delayCause(n *Node) string {
 	e := &n.Status.Erasure
 	switch {
-	case e.Obstacle != "":
-		return fmt.Sprintf("it cannot clean its log (%s): free disk space, or repair the damage", e.Obstacle)
+	case e.CleanerError != "":
+		return fmt.Sprintf("it cannot clean its log (%s): free disk space, or repair the damage", e.CleanerError)
 	case !e.Waiting && c.openFor(e.OverdueSeconds):
 		return transactionCause
 	case !e.Waiting && len(e.SlowTopics) > 0:

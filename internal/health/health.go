@@ -33,8 +33,8 @@ type Node struct {
 // AddressAdvice is for a client that cannot reach a node that other nodes can reach.
 const AddressAdvice = "start the nodes with an --advertise that it can reach, or with --external-listen and --external-advertise, and connect to that port"
 
-// NoAnswer describes the problem of a node without a status.
-func (n *Node) NoAnswer() string {
+// NoResponse describes the problem of a node without a status.
+func (n *Node) NoResponse() string {
 	if refusal, ok := errors.AsType[*wire.Error](n.Err); ok && refusal.Code == wire.CodeOverloaded {
 		return fmt.Sprintf("node %d is running, but refuses the request (%s): if this lasts, look at its log and its metrics", n.ID, refusal.Message)
 	}

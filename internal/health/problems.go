@@ -69,7 +69,7 @@ func (c *Cluster) Warnings() []string {
 			continue
 		}
 		if n.Err != nil {
-			add("%s", n.NoAnswer())
+			add("%s", n.NoResponse())
 			continue
 		}
 		if n.Status.Failed != "" {

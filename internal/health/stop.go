@@ -32,7 +32,7 @@ func (c *Cluster) Obstacles(node uint16) (reasons []string) {
 		case c.Leader != nil && !slices.Contains(c.Leader.Cluster.Voters, n.ID):
 			// The cluster does not need it. A fourth node remains a learner until there is a fifth.
 		case n.Err != nil:
-			no("%s", n.NoAnswer())
+			no("%s", n.NoResponse())
 		case n.Status.Failed != "":
 			no("%s", n.failed())
 		case n.Status.Role == api.RoleWaiting || n.Status.Role == api.RoleJoining:

@@ -89,8 +89,8 @@ type checker struct {
 
 // key returns the key of the object with a number. The keys sort like the numbers.
 func (c *checker) key(n int) string {
-	const letters = 26
-	return fmt.Sprintf("%s%c%c%c", c.stem, 'A'+n/letters/letters, 'A'+n/letters%letters, 'A'+n%letters)
+	const deadLetters = 26
+	return fmt.Sprintf("%s%c%c%c", c.stem, 'A'+n/deadLetters/deadLetters, 'A'+n/deadLetters%deadLetters, 'A'+n%deadLetters)
 }
 
 func (c *checker) put(ctx context.Context, key string, data []byte) error {

@@ -42,8 +42,8 @@ func AppendJSON(dst []byte, r *Record, values ValueFormat) []byte {
 // It sets failed if the text can no longer be written. Then the rest of a long key or value is left out.
 type Spill func(text []byte) (rest []byte, failed bool)
 
-// pieceBytes is the length of the pieces of a long key or value. Base64 needs a multiple of 3.
-const pieceBytes = 3 << 10
+// archivedSegmentBytes is the length of the pieces of a long key or value. Base64 needs a multiple of 3.
+const archivedSegmentBytes = 3 << 10
 
 // AppendMembers appends the members of a record's object, without the braces. Unless spill is nil, it calls it at least once for each 20 KiB.
 func AppendMembers(dst []byte, r *Record, values ValueFormat, spill Spill) []byte {
@@ -97,13 +97,13 @@ func appendMember(dst []byte, name string, value []byte, spill Spill) []byte {
 	if !utf8.Valid(value) {
 		dst, encode = append(dst, "_base64"...), base64.StdEncoding.AppendEncode
 	}
-	dst = appendPieces(append(dst, `":"`...), value, encode, spill)
+	dst = appendArchivedSegments(append(dst, `":"`...), value, encode, spill)
 	return append(dst, '"')
 }
 
-// appendPieces encodes a value piece by piece, and spills after each piece.
-func appendPieces(dst, value []byte, encode func(dst, piece []byte) []byte, spill Spill) []byte {
-	for piece := range slices.Chunk(value, pieceBytes) {
+// appendArchivedSegments encodes a value piece by piece, and spills after each piece.
+func appendArchivedSegments(dst, value []byte, encode func(dst, piece []byte) []byte, spill Spill) []byte {
+	for piece := range slices.Chunk(value, archivedSegmentBytes) {
 		var failed bool
 		if dst, failed = spill.call(encode(dst, piece)); failed {
 			break

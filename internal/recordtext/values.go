@@ -54,7 +54,7 @@ func appendValueMembers(dst, value []byte, format ValueFormat, spill Spill) []by
 		return appendMember(dst, "value", value, spill)
 	}
 	trimmed := bytes.TrimSpace(value)
-	dst = appendPieces(append(dst, `"value":`...), trimmed, appendWithoutLineBreaks, spill)
+	dst = appendArchivedSegments(append(dst, `"value":`...), trimmed, appendWithoutLineBreaks, spill)
 	lostWhiteSpace := len(trimmed) < len(value) || bytes.ContainsAny(value, "\r\n")
 	if lostWhiteSpace {
 		dst = appendMember(append(dst, ','), "value_exact", value, spill)

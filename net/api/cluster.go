@@ -5,11 +5,11 @@ import (
 	"strconv"
 )
 
-// The operations that describe nodes. [GetChain] is for administrators, and the others are for all users.
+// The operations that describe nodes. [GetHash] is for administrators, and the others are for all users.
 var (
 	GetStatus = Op[None, Status]{Name: "node.status", HTTP: "GET /v1/node/status", AboutNode: true, Summary: "Describe the state of this node"}
-	GetChain  = Op[GlobalOffset, Chain]{
-		Name: "node.chain", HTTP: "GET /v1/node/chain", AboutNode: true, Summary: "Get the hash of this node's log up to a record",
+	GetHash   = Op[GlobalOffset, LogHash]{
+		Name: "node.hash", HTTP: "GET /v1/node/hash", AboutNode: true, Summary: "Get the hash of this node's log up to a record",
 	}
 	CanStop = Op[NodeID, StopVerdict]{
 		Name: "cluster.can-stop", HTTP: "GET /v1/cluster/can-stop", OnLeader: true, Summary: "Check whether the cluster can do without a node",
@@ -38,17 +38,17 @@ var (
 
 // GlobalOffset names a record by its number in the whole log.
 type GlobalOffset struct {
-	Offset uint64 `json:"offset" doc:"A global offset, from first_chain_offset of the status on."`
+	Offset uint64 `json:"offset" doc:"A global offset, from first_hash_offset of the status on."`
 }
 
-// Chain describes an entry. Two nodes that return the same Chain for a global offset have the same log up to Next. If the results
+// LogHash describes an entry. Two nodes that return the same Chain for a global offset have the same log up to Next. If the results
 // differ, so do those for all later offsets.
-type Chain struct {
-	Index uint64 `json:"index"`
-	Term  uint64 `json:"term"`
-	First uint64 `json:"first_offset"`
-	Next  uint64 `json:"next_offset"`
-	Chain Hash   `json:"chain" doc:"A hash of all entries up to this one."`
+type LogHash struct {
+	Index     uint64 `json:"index"`
+	Term      uint64 `json:"term"`
+	First     uint64 `json:"first_offset"`
+	Next      uint64 `json:"next_offset"`
+	ChainHash Hash   `json:"chain_hash" doc:"A hash of all entries up to this one."`
 }
 
 // Hash is written as 16 hexadecimal digits, because many parsers of JSON round a large number.

@@ -93,7 +93,7 @@ type Subscription struct {
 	Topics     []string `json:"topics"`
 	Pattern    string   `json:"pattern,omitempty"`
 	Hidden     bool     `json:"hidden_topics,omitempty" doc:"The member also reads topics that the user may not describe."`
-	Surplus    int      `json:"surplus" doc:"Number of partitions that the member must give up."`
+	Revoking   int      `json:"revoking" doc:"Number of partitions that the member must give up."`
 	Missing    int      `json:"missing" doc:"Number of partitions for which the member waits."`
 	Restarting bool     `json:"restarting,omitempty" doc:"The member is static and has left, and its session has not ended."`
 }
@@ -160,12 +160,12 @@ type GroupSettings struct {
 
 // GroupSetting is a setting of a group.
 type GroupSetting struct {
-	Name    string `json:"name"`
-	Value   string `json:"value"`
-	Default string `json:"default"`
-	Doc     string `json:"doc"`
-	Type    string `json:"type" enum:"number,boolean,text"`
-	Own     bool   `json:"own" doc:"The group has set the value."`
+	Name       string `json:"name"`
+	Value      string `json:"value"`
+	Default    string `json:"default"`
+	Doc        string `json:"doc"`
+	Type       string `json:"type" enum:"number,boolean,text"`
+	Overridden bool   `json:"overridden" doc:"The group has set the value."`
 }
 
 // AlterGroup needs the permission alter-configs on the group, which need not exist, and write on a topic for dead letters.

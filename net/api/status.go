@@ -21,14 +21,14 @@ type Status struct {
 	// FirstOffset is the first offset in the log. CommittedOffset is the end offset for readers. EndOffset is the
 	// offset that the next record will get. In a cluster, records between the last two are not committed yet.
 	FirstOffset uint64 `json:"first_offset"`
-	// FirstChainOffset is the first offset that [GetChain] can ask for. Entries before it may have been removed.
-	FirstChainOffset uint64 `json:"first_chain_offset"`
-	CommittedOffset  uint64 `json:"committed_offset"`
-	EndOffset        uint64 `json:"end_offset"`
-	LastIndex        uint64 `json:"last_index"`
-	DurableIndex     uint64 `json:"durable_index"`
-	Segments         int    `json:"segments"`
-	FileBytes        int64  `json:"file_bytes"`
+	// FirstHashOffset is the first offset that [GetHash] can ask for. Entries before it may have been removed.
+	FirstHashOffset uint64 `json:"first_hash_offset"`
+	CommittedOffset uint64 `json:"committed_offset"`
+	EndOffset       uint64 `json:"end_offset"`
+	LastIndex       uint64 `json:"last_index"`
+	DurableIndex    uint64 `json:"durable_index"`
+	Segments        int    `json:"segments"`
+	FileBytes       int64  `json:"file_bytes"`
 	// LiveBytes is the size of the batches that readers can read. DeadBytes is the size of removed batches that still
 	// take disk space.
 	LiveBytes int64 `json:"live_bytes"`
@@ -104,7 +104,7 @@ type ErasureStatus struct {
 	// not permitted the cleaning yet, and Obstacle is the error with which it fails. Without both, the server is still cleaning.
 	OverdueSeconds float64 `json:"overdue_seconds"`
 	Waiting        bool    `json:"waiting,omitempty"`
-	Obstacle       string  `json:"obstacle,omitempty"`
+	CleanerError   string  `json:"cleaner_error,omitempty"`
 	// TombstoneSeconds is how long tombstones, which contain keys, have waited until all nodes have compacted past them. It is 0
 	// until that is longer than the default of max.compaction.lag.ms.
 	TombstoneSeconds float64 `json:"tombstone_seconds,omitempty"`
@@ -150,8 +150,8 @@ type BucketStatus struct {
 	// leader's election. EndOffset is the global offset before which a restore has all records; 0 while that is unknown.
 	LagSeconds float64 `json:"lag_seconds"`
 	EndOffset  uint64  `json:"end_offset"`
-	// NeedsBase says that the lag ends only when a new base is complete.
-	NeedsBase bool `json:"needs_base,omitempty"`
+	// NeedsBaseBackup says that the lag ends only when a new base is complete.
+	NeedsBaseBackup bool `json:"needs_base_backup,omitempty"`
 	// HoldsCleaning says that the nodes keep removed records, because these are not uploaded yet.
 	HoldsCleaning bool `json:"holds_cleaning,omitempty"`
 	// Problem is the error of the last attempt. Damage describes a missing or damaged object.
@@ -161,10 +161,10 @@ type BucketStatus struct {
 	LogDamaged bool `json:"log_damaged,omitempty"`
 	// Refused says that the leader uploads nothing, because this is the wrong bucket, or it has another cluster, history or version. Problem says which.
 	Refused bool `json:"refused,omitempty"`
-	// OldestBase and NewestBase are Unix times in milliseconds; 0: none is known. StoredBytes is the size of all objects.
-	OldestBase  int64 `json:"oldest_base,omitempty"`
-	NewestBase  int64 `json:"newest_base,omitempty"`
-	StoredBytes int64 `json:"stored_bytes"`
+	// OldestBaseBackup and NewestBaseBackup are Unix times in milliseconds; 0: none is known. StoredBytes is the size of all objects.
+	OldestBaseBackup int64 `json:"oldest_base_backup,omitempty"`
+	NewestBaseBackup int64 `json:"newest_base_backup,omitempty"`
+	StoredBytes      int64 `json:"stored_bytes"`
 	// Tier is set on followers, too.
 	Tier TierStatus `json:"tier,omitzero"`
 }
@@ -246,13 +246,13 @@ type SecurityStatus struct {
 	// message for each of these certificates that expires within 14 days.
 	FirstExpiry int64    `json:"first_expiry,omitempty"`
 	Expiring    []string `json:"expiring,omitempty"`
-	// LoginRequired reports that the cluster has users.
-	LoginRequired bool `json:"login_required"`
+	// AuthRequired reports that the cluster has users.
+	AuthRequired bool `json:"authentication_required"`
 	// Secrets identifies the cluster's secrets that this node has loaded, in order: see [KeyUser].
 	Secrets []string `json:"secrets,omitempty"`
-	// Guests is the number of connections before their handshake or login. FailedLogins counts since the server's start.
-	Guests       int    `json:"guests"`
-	FailedLogins uint64 `json:"failed_logins"`
+	// UnauthenticatedConns is the number of connections before their handshake or login. FailedAuthentications counts since the server's start.
+	UnauthenticatedConns  int    `json:"unauthenticated_connections"`
+	FailedAuthentications uint64 `json:"failed_authentications"`
 }
 
 // TopicsStatus says which topics there are, and which of them are busy.
@@ -340,8 +340,8 @@ type NodeStatus struct {
 	Rack     string `json:"rack,omitempty"`
 	// Connected reports whether this node is connected to it. For the node itself, it is true.
 	Connected bool `json:"connected"`
-	// Trouble is the last error of the connection while it is down.
-	Trouble string `json:"trouble,omitempty"`
+	// LastError is the last error of the connection while it is down.
+	LastError string `json:"last_error,omitempty"`
 }
 
 // ReplicaStatus is the state of a member, as the leader knows it.

@@ -97,5 +97,5 @@ type Trim struct {
 
 // Trimmed is the result of [TrimPartition].
 type Trimmed struct {
-	Start uint64 `json:"start" doc:"The log start offset. It is above before if more records had been removed already."`
+	LogStartOffset uint64 `json:"log_start_offset" doc:"The log start offset. It is above before if more records had been removed already."`
 }

@@ -54,23 +54,23 @@ type TopicSummary struct {
 // TopicDetails is the result of [DescribeTopic].
 type TopicDetails struct {
 	TopicUsage
-	Partitions []PartitionDetails `json:"partitions"`
-	Settings   []SettingDetails   `json:"settings" doc:"Empty if the user may not see them."`
-	May        TopicRights        `json:"may"`
+	Partitions  []PartitionDetails `json:"partitions"`
+	Settings    []SettingDetails   `json:"settings" doc:"Empty if the user may not see them."`
+	Permissions TopicPermissions   `json:"permissions"`
 }
 
 // PartitionDetails describes a partition in [TopicDetails].
 type PartitionDetails struct {
-	Partition int    `json:"partition"`
-	Start     uint64 `json:"start"`
-	End       uint64 `json:"end" doc:"The offset of the next record, and so the next expected_offset."`
-	StableEnd uint64 `json:"stable_end" doc:"Reads stop here, at the first record of an open transaction."`
-	Bytes     uint64 `json:"bytes"`
-	Tiered    uint64 `json:"tiered_bytes,omitempty" doc:"The part of bytes that is in the bucket, and takes no disk space."`
+	Partition        int    `json:"partition"`
+	LogStartOffset   uint64 `json:"log_start_offset"`
+	End              uint64 `json:"end" doc:"The offset of the next record, and so the next expected_offset."`
+	LastStableOffset uint64 `json:"last_stable_offset" doc:"Reads stop here, at the first record of an open transaction."`
+	Bytes            uint64 `json:"bytes"`
+	Tiered           uint64 `json:"tiered_bytes,omitempty" doc:"The part of bytes that is in the bucket, and takes no disk space."`
 }
 
-// TopicRights says what the user may do with a topic.
-type TopicRights struct {
+// TopicPermissions says what the user may do with a topic.
+type TopicPermissions struct {
 	Read   bool `json:"read"`
 	Write  bool `json:"write"`
 	Alter  bool `json:"alter"`
@@ -79,10 +79,10 @@ type TopicRights struct {
 
 // SettingDetails describes a setting in [TopicDetails].
 type SettingDetails struct {
-	Name    string `json:"name"`
-	Value   string `json:"value"`
-	Default string `json:"default"`
-	Own     bool   `json:"own" doc:"The topic has set it."`
+	Name       string `json:"name"`
+	Value      string `json:"value"`
+	Default    string `json:"default"`
+	Overridden bool   `json:"overridden" doc:"The topic has set it."`
 }
 
 // TopicLookup is the argument of [LookUpTopics].
@@ -109,17 +109,17 @@ type Topic struct {
 
 // Setting is a setting of a topic.
 type Setting struct {
-	Name  string `json:"name"` // Kafka's name, such as "retention.ms"
-	Value string `json:"value"`
-	Own   bool   `json:"own" doc:"The topic has set it."`
+	Name       string `json:"name"` // Kafka's name, such as "retention.ms"
+	Value      string `json:"value"`
+	Overridden bool   `json:"overridden" doc:"The topic has set it."`
 }
 
 // TopicPartition is a partition of a [Topic]. Its JSON omits zeros, because a topic can have 10,000 partitions.
 type TopicPartition struct {
 	Number      uint32 `json:"number" format:"int64" doc:"Identifies the partition in Zue's protocol, and is never used again."`
-	First       uint64 `json:"start,omitempty"`
-	End         uint64 `json:"stable_end,omitempty"`
-	Withheld    uint64 `json:"withheld,omitempty" doc:"The number of offsets from stable_end on, which an open transaction holds back."`
+	First       uint64 `json:"log_start_offset,omitempty"`
+	End         uint64 `json:"last_stable_offset,omitempty"`
+	Withheld    uint64 `json:"withheld,omitempty" doc:"The number of offsets from last_stable_offset on, which an open transaction holds back."`
 	Bytes       uint64 `json:"bytes,omitempty"`
 	TieredBytes uint64 `json:"tiered_bytes,omitempty" doc:"The part of bytes that is only in the bucket."`
 }

@@ -30,11 +30,11 @@ var (
 	ListUsers = Op[None, UserList]{
 		Name: "user.list", HTTP: "GET /v1/users", Summary: "List all users for an administrator, and otherwise the own user",
 	}
-	AddUser     = Op[Password, None]{Name: "user.add", HTTP: "POST /v1/users", Summary: "Add a user without permissions"}
-	SetPassword = Op[Password, None]{Name: "user.password", HTTP: "POST /v1/users/{user}/password", Summary: "Change the password of a user"}
-	DeleteUser  = Op[UserName, None]{Name: "user.delete", HTTP: "DELETE /v1/users/{user}", Summary: "Delete a user with its tokens"}
-	GrantRight  = Op[UserGrant, None]{Name: "user.grant", HTTP: "POST /v1/users/{user}/grant", Summary: "Give a user a permission"}
-	RevokeRight = Op[UserGrant, None]{Name: "user.revoke", HTTP: "POST /v1/users/{user}/revoke", Summary: "Take a permission from a user"}
+	AddUser          = Op[Password, None]{Name: "user.add", HTTP: "POST /v1/users", Summary: "Add a user without permissions"}
+	SetPassword      = Op[Password, None]{Name: "user.password", HTTP: "POST /v1/users/{user}/password", Summary: "Change the password of a user"}
+	DeleteUser       = Op[UserName, None]{Name: "user.delete", HTTP: "DELETE /v1/users/{user}", Summary: "Delete a user with its tokens"}
+	GrantPermission  = Op[UserGrant, None]{Name: "user.grant", HTTP: "POST /v1/users/{user}/grant", Summary: "Give a user a permission"}
+	RevokePermission = Op[UserGrant, None]{Name: "user.revoke", HTTP: "POST /v1/users/{user}/revoke", Summary: "Take a permission from a user"}
 )
 
 // UserList has users, sorted by name.

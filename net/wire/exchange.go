@@ -44,11 +44,11 @@ func Exchange(conn io.ReadWriter, request []byte, want Type) ([]byte, error) {
 // Login logs in on a connection that has no request in flight. The error is that of [Exchange] or of [scram.Login].
 func Login(conn io.ReadWriter, user, password string) error {
 	return scram.Login(user, password, func(message string) (string, error) {
-		payload, err := Exchange(conn, LoginRequest{message}.AppendTo(nil), TypeLoginResponse)
+		payload, err := Exchange(conn, AuthRequest{message}.AppendTo(nil), TypeAuthResponse)
 		if err != nil {
 			return "", err
 		}
-		m, err := Parse[LoginResponse](payload)
+		m, err := Parse[AuthResponse](payload)
 		return m.Message, err
 	})
 }

@@ -79,10 +79,10 @@ const (
 	TypeOffsetForTimeRequest Type = 0x36
 	// TypeOffsetForTimeResponse marks an [OffsetForTimeResponse].
 	TypeOffsetForTimeResponse Type = 0x37
-	// TypeBarrierRequest marks a [BarrierRequest].
-	TypeBarrierRequest Type = 0x3A
-	// TypeBarrierResponse marks a [BarrierResponse].
-	TypeBarrierResponse Type = 0x3B
+	// TypeReadIndexRequest marks a [ReadIndexRequest].
+	TypeReadIndexRequest Type = 0x3A
+	// TypeReadIndexResponse marks a [ReadIndexResponse].
+	TypeReadIndexResponse Type = 0x3B
 	// TypeProducerRequest marks a [ProducerRequest].
 	TypeProducerRequest Type = 0x3C
 	// TypeProducerResponse marks a [ProducerResponse].
@@ -99,10 +99,10 @@ const (
 	TypeSnapshotReadRequest Type = 0x50
 	// TypeSnapshotReadResponse marks a [SnapshotReadResponse].
 	TypeSnapshotReadResponse Type = 0x51
-	// TypeLoginRequest marks a [LoginRequest].
-	TypeLoginRequest Type = 0x52
-	// TypeLoginResponse marks a [LoginResponse].
-	TypeLoginResponse Type = 0x53
+	// TypeAuthRequest marks a [AuthRequest].
+	TypeAuthRequest Type = 0x52
+	// TypeAuthResponse marks a [AuthResponse].
+	TypeAuthResponse Type = 0x53
 	// TypeCallRequest marks a [CallRequest].
 	TypeCallRequest Type = 0x60
 	// TypeCallResponse marks a [CallResponse].
@@ -138,8 +138,8 @@ var typeNames = map[Type]string{
 	TypeFetchResponse:          "fetch_response",
 	TypeOffsetForTimeRequest:   "offset_for_time_request",
 	TypeOffsetForTimeResponse:  "offset_for_time_response",
-	TypeBarrierRequest:         "barrier_request",
-	TypeBarrierResponse:        "barrier_response",
+	TypeReadIndexRequest:       "read_index_request",
+	TypeReadIndexResponse:      "read_index_response",
 	TypeProducerRequest:        "producer_request",
 	TypeProducerResponse:       "producer_response",
 	TypePartitionAppendRequest: "partition_append_request",
@@ -148,8 +148,8 @@ var typeNames = map[Type]string{
 	TypeSnapshotResponse:       "snapshot_response",
 	TypeSnapshotReadRequest:    "snapshot_read_request",
 	TypeSnapshotReadResponse:   "snapshot_read_response",
-	TypeLoginRequest:           "login_request",
-	TypeLoginResponse:          "login_response",
+	TypeAuthRequest:            "auth_request",
+	TypeAuthResponse:           "auth_response",
 	TypeCallRequest:            "call_request",
 	TypeCallResponse:           "call_response",
 	TypeImportRequest:          "import_request",

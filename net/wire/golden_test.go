@@ -49,13 +49,13 @@ var golden = map[string]any{
 		{Partition: 4, First: 2, End: 9, Data: []byte("batches!")},
 		{Partition: 5, Error: &Error{Code: CodeUnknownTopic, Message: "deleted"}, Data: []byte{}},
 	}},
-	"offset_for_time_request":   OffsetForTimeRequest{Timestamp: 1_700_000_000_123},
-	"offset_for_time_response":  OffsetForTimeResponse{Offset: 5},
-	"barrier_request":           BarrierRequest{},
-	"barrier_request_whole_log": BarrierRequest{Partition: WholeLog},
-	"producer_request":          ProducerRequest{},
-	"producer_response":         ProducerResponse{ID: 7},
-	"barrier_response":          BarrierResponse{End: 9},
+	"offset_for_time_request":      OffsetForTimeRequest{Timestamp: 1_700_000_000_123},
+	"offset_for_time_response":     OffsetForTimeResponse{Offset: 5},
+	"read_index_request":           ReadIndexRequest{},
+	"read_index_request_whole_log": ReadIndexRequest{Partition: WholeLog},
+	"producer_request":             ProducerRequest{},
+	"producer_response":            ProducerResponse{ID: 7},
+	"read_index_response":          ReadIndexResponse{End: 9},
 
 	"partition_append_request":          PartitionAppendRequest{Partition: 4, Key: []byte("key"), Value: []byte("value")},
 	"partition_append_request_null_key": PartitionAppendRequest{Partition: 4, Value: []byte("value")},
@@ -77,15 +77,15 @@ var golden = map[string]any{
 	"peer_proof_open":     PeerProof{Proof: []byte{}},
 	"peer_welcome":        PeerWelcome{},
 
-	"call_request":  CallRequest{Operation: "node.chain", Argument: []byte(`{"offset":5}`)},
+	"call_request":  CallRequest{Operation: "node.hash", Argument: []byte(`{"offset":5}`)},
 	"call_response": CallResponse{Result: []byte("{}")},
 
 	"fetch_response_log": FetchResponse{[]FetchedPartition{
 		{Partition: WholeLog, First: 2, End: 9, Data: append(BatchPosition{4, 5}.AppendTo(nil), "a batch!"...)},
 	}},
 
-	"login_request":  LoginRequest{"n,,n=al,r=xy"},
-	"login_response": LoginResponse{"v=AAAA"},
+	"auth_request":  AuthRequest{"n,,n=al,r=xy"},
+	"auth_response": AuthResponse{"v=AAAA"},
 }
 
 func TestGoldenFilesEncodeAndDecode(t *testing.T) {
@@ -180,10 +180,10 @@ func parse(f Frame) (any, error) {
 		return Parse[OffsetForTimeRequest](f.Payload)
 	case TypeOffsetForTimeResponse:
 		return Parse[OffsetForTimeResponse](f.Payload)
-	case TypeBarrierRequest:
-		return Parse[BarrierRequest](f.Payload)
-	case TypeBarrierResponse:
-		return Parse[BarrierResponse](f.Payload)
+	case TypeReadIndexRequest:
+		return Parse[ReadIndexRequest](f.Payload)
+	case TypeReadIndexResponse:
+		return Parse[ReadIndexResponse](f.Payload)
 	case TypeProducerRequest:
 		return Parse[ProducerRequest](f.Payload)
 	case TypeProducerResponse:
@@ -206,10 +206,10 @@ func parse(f Frame) (any, error) {
 		return Parse[SnapshotReadRequest](f.Payload)
 	case TypeSnapshotReadResponse:
 		return Parse[SnapshotReadResponse](f.Payload)
-	case TypeLoginRequest:
-		return Parse[LoginRequest](f.Payload)
-	case TypeLoginResponse:
-		return Parse[LoginResponse](f.Payload)
+	case TypeAuthRequest:
+		return Parse[AuthRequest](f.Payload)
+	case TypeAuthResponse:
+		return Parse[AuthResponse](f.Payload)
 	case TypeRefusal:
 		return Parse[Refusal](f.Payload)
 	case TypeError:

@@ -108,11 +108,11 @@ func (c *codec) message(m any) {
 	case *OffsetForTimeResponse:
 		c.t = TypeOffsetForTimeResponse
 		c.uint64(&m.Offset, "offset")
-	case *BarrierRequest:
-		c.t = TypeBarrierRequest
+	case *ReadIndexRequest:
+		c.t = TypeReadIndexRequest
 		c.uint32(&m.Partition, "partition")
-	case *BarrierResponse:
-		c.t = TypeBarrierResponse
+	case *ReadIndexResponse:
+		c.t = TypeReadIndexResponse
 		c.uint64(&m.End, "offset")
 	case *ProducerRequest:
 		c.t = TypeProducerRequest
@@ -149,12 +149,12 @@ func (c *codec) message(m any) {
 	case *SnapshotReadResponse: // only for parsing: see its AppendTo
 		m.Data = c.take(len(c.b), "data")
 
-	case *LoginRequest:
-		c.t = TypeLoginRequest
-		c.text(&m.Message, "message", MaxLoginMessage)
-	case *LoginResponse:
-		c.t = TypeLoginResponse
-		c.text(&m.Message, "message", MaxLoginMessage)
+	case *AuthRequest:
+		c.t = TypeAuthRequest
+		c.text(&m.Message, "message", MaxAuthMessage)
+	case *AuthResponse:
+		c.t = TypeAuthResponse
+		c.text(&m.Message, "message", MaxAuthMessage)
 
 	case *PeerHello:
 		c.t = TypePeerHello

@@ -44,14 +44,14 @@ type OffsetForTimeResponse struct {
 	Offset uint64 // the end offset of the partition if no record matches
 }
 
-// BarrierRequest asks for an end offset that includes every record of a partition that was acknowledged before the
-// request was sent. The response is a [BarrierResponse] or an [Error].
-type BarrierRequest struct {
+// ReadIndexRequest asks for an end offset that includes every record of a partition that was acknowledged before the
+// request was sent. The response is a [ReadIndexResponse] or an [Error].
+type ReadIndexRequest struct {
 	Partition uint32 // or [WholeLog]
 }
 
-// BarrierResponse answers a [BarrierRequest].
-type BarrierResponse struct{ End uint64 }
+// ReadIndexResponse answers a [ReadIndexRequest].
+type ReadIndexResponse struct{ End uint64 }
 
 // ProducerRequest asks for a new producer id. The response is a [ProducerResponse] or an [Error].
 type ProducerRequest struct{}
@@ -81,10 +81,10 @@ func (m OffsetForTimeRequest) AppendTo(dst []byte) []byte { return appendFrame(d
 func (m OffsetForTimeResponse) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
 // AppendTo appends the frame to dst and returns the longer slice.
-func (m BarrierRequest) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
+func (m ReadIndexRequest) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
 // AppendTo appends the frame to dst and returns the longer slice.
-func (m BarrierResponse) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
+func (m ReadIndexResponse) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
 // AppendTo appends the frame to dst and returns the longer slice.
 func (m ProducerRequest) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }

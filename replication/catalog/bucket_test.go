@@ -33,7 +33,7 @@ func TestBucketState(t *testing.T) {
 	add(c, 6, encodeSweep(0))
 	checkpoint, _ := c.Part(true, 1000)
 	fromCheckpoint := New(1, DefaultPolicy)
-	fromCheckpoint.Reset(storage.Place{Index: 2, Term: 6})
+	fromCheckpoint.Reset(storage.Position{Index: 2, Term: 6})
 	want.NextTermIndex = 3
 	for _, c := range []*Catalog{c, fromCheckpoint} {
 		add(c, 7, checkpoint)
@@ -41,9 +41,9 @@ func TestBucketState(t *testing.T) {
 		c.Commit(4)
 		require.Equal(t, want, c.Reader().BucketState())
 	}
-	c.Refound(0, FirstLevel)
+	c.Rebootstrap(0, FirstLevel)
 	require.Zero(t, c.Reader().BucketState())
-	fromCheckpoint.Reset(storage.Place{})
+	fromCheckpoint.Reset(storage.Position{})
 	require.Zero(t, fromCheckpoint.Reader().BucketState(), "an emptied log has no claim")
 }
 

@@ -61,7 +61,7 @@ type table interface {
 
 // origin describes the beginning of a log.
 type origin struct {
-	storage.Place
+	storage.Position
 	complete  bool  // no earlier entry is missing, so the only topic is "default"
 	ofDefault Usage // of that topic's partition
 }
@@ -108,7 +108,7 @@ func New(maxPartitions int, defaults Policy) *Catalog {
 	c.waiters = waiters{tables: &c.tables, first: map[uint32]*Position{}}
 	c.durable = watermark.State{Progress: watermark.Progress{Purged: math.MaxUint64}}
 	c.reader = Reader{&c.tables}
-	c.Reset(storage.Place{})
+	c.Reset(storage.Position{})
 	return c
 }
 
@@ -125,14 +125,14 @@ func (c *Catalog) SetDurable(s watermark.State) {
 
 // Reset makes c the catalog of a log that begins after p, and has no entries yet. If records may have come before p,
 // the catalog is incomplete until a complete checkpoint was applied: see [Reader.Complete].
-func (c *Catalog) Reset(p storage.Place) {
-	c.reset(&origin{Place: p, complete: p.Offset == 0 && p.Index <= 1})
+func (c *Catalog) Reset(p storage.Position) {
+	c.reset(&origin{Position: p, complete: p.Offset == 0 && p.Index <= 1})
 }
 
 // ResetWithDefault makes c the complete catalog of a log that ends at p, and has only the topic "default", with this usage of its partition.
 // No entry says so, so the caller must append a checkpoint before a node uses the log.
-func (c *Catalog) ResetWithDefault(p storage.Place, u Usage) {
-	c.reset(&origin{Place: p, complete: true, ofDefault: u})
+func (c *Catalog) ResetWithDefault(p storage.Position, u Usage) {
+	c.reset(&origin{Position: p, complete: true, ofDefault: u})
 }
 
 func (c *Catalog) reset(from *origin) {
@@ -241,13 +241,13 @@ func (c *Catalog) Commit(index uint64) {
 	c.waiters.wake(AnyEntry, c.log.applied)
 }
 
-// Refound is called when the log becomes that of a new cluster. All added entries must be committed. The next checkpoint
+// Rebootstrap is called when the log becomes that of a new cluster. All added entries must be committed. The next checkpoint
 // tells other nodes. Topics keep their ids, for which the catalog needs [Catalog.SetCluster] with the former cluster.
 //
 // It skips 2^32+n producer ids, where n is random: entries that the log has lost, and other logs that began with a copy of it,
 // may have issued ids, too. It forgets up to where the former members had one record of each key. And it lets nodes clean all
 // entries so far, which new nodes get as one cleaned segment. It aborts the open transactions. The log has at least this level afterwards.
-func (c *Catalog) Refound(n uint32, level Level) {
+func (c *Catalog) Rebootstrap(n uint32, level Level) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.log.state.committed.level = max(c.log.state.committed.level, level, FirstLevel)

@@ -194,7 +194,7 @@ func TestMalformed(t *testing.T) {
 // TestConvertedLog begins after records of the storage library, and skips a damaged entry.
 func TestConvertedLog(t *testing.T) {
 	c := New(20, DefaultPolicy)
-	c.ResetWithDefault(storage.Place{Index: 9, Offset: 108}, Usage{40, 108, 5000})
+	c.ResetWithDefault(storage.Position{Index: 9, Offset: 108}, Usage{40, 108, 5000})
 	require.True(t, c.Reader().Complete())
 	u, err := c.Reader().Usage(0)
 	require.NoError(t, err)
@@ -294,7 +294,7 @@ func TestReaders(t *testing.T) {
 
 func TestLevelEntry(t *testing.T) {
 	c := New(20, DefaultPolicy)
-	c.Reset(storage.Place{Index: 9, Offset: 1})
+	c.Reset(storage.Position{Index: 9, Offset: 1})
 	require.Zero(t, c.Reader().Level())
 	applyControl(t, c, EncodeLevel(FirstLevel))
 	require.Equal(t, FirstLevel, c.Reader().Level())
@@ -339,7 +339,7 @@ func TestRefoundForgetsCompaction(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []watermark.Topic{{ID: 1, History: watermark.History{Frozen: 1}}}, topics)
 
-	c.Refound(0, FirstLevel)
+	c.Rebootstrap(0, FirstLevel)
 	topics, err = c.Reader().Compaction().Topics()
 	require.NoError(t, err)
 	require.Empty(t, topics)
@@ -360,7 +360,7 @@ func TestDeletedTopicsFreeTheirMemory(t *testing.T) {
 func TestCheckpointWithMissingPart(t *testing.T) {
 	leader, c := New(20, DefaultPolicy), New(20, DefaultPolicy)
 	change(t, leader, changeOf(Create, "a", 1, nil), changeOf(Create, "b", 1, nil))
-	c.Reset(storage.Place{Index: 5, Offset: 1})
+	c.Reset(storage.Position{Index: 5, Offset: 1})
 	for number, last := 0, false; !last; number++ {
 		var body []byte
 		body, last = leader.Part(number == 0, 1)

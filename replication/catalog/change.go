@@ -207,9 +207,9 @@ func (s *tables) checkChange(ch *Change, in views, partitions int, next uint64) 
 	return first, more, nil
 }
 
-// KeepRoomFor names topics that may exceed the limit of all partitions by one each, so that other topics leave room for them. It must
+// ReserveSpaceFor names topics that may exceed the limit of all partitions by one each, so that other topics leave room for them. It must
 // be called before all other methods.
-func (c *Catalog) KeepRoomFor(topics []string) { c.topics.reservedTopics = topics }
+func (c *Catalog) ReserveSpaceFor(topics []string) { c.topics.reservedTopics = topics }
 
 // sparePartitions returns by how many partitions a topic may exceed the limit of all partitions.
 func (t *topicTable) sparePartitions(name string) int {

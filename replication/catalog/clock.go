@@ -113,7 +113,7 @@ func (t *clockTable) checkpoint(d *draft) {
 
 func (t *clockTable) checkpointBytes() int { return t.timelineBytes }
 
-// bootstrap is the table's share of [Catalog.Refound], for a log that ends at index last.
+// bootstrap is the table's share of [Catalog.Rebootstrap], for a log that ends at index last.
 func (t *clockTable) bootstrap(last uint64) {
 	t.state.committed.limits.Bootstrap(last)
 	t.timeline.forgetTombstones()

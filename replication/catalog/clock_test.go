@@ -127,7 +127,7 @@ func TestMarksOfCheckpoint(t *testing.T) {
 		switch rng.IntN(100) {
 		case 0:
 			c := New(10, DefaultPolicy)
-			c.Reset(storage.Place{Index: whole.Next() - 1, Offset: 5})
+			c.Reset(storage.Position{Index: whole.Next() - 1, Offset: 5})
 			all = append(all, c)
 			body, last := whole.Part(true, 1000)
 			require.True(t, last)

@@ -153,7 +153,7 @@ func fuzzed(t testing.TB) (whole, part *Catalog) {
 	whole, part = New(100, DefaultPolicy), New(100, DefaultPolicy)
 	change(t, whole, changeOf(Create, "a", 2, nil), changeOf(Create, "b", 1, nil), changeOf(Create, "c", 3, nil))
 	whole.Commit(appendTo(t, whole, 0, 2, 3, 2).Index)
-	part.Reset(storage.Place{Index: 2, Offset: 4})
+	part.Reset(storage.Position{Index: 2, Offset: 4})
 	for _, body := range [][]byte{ClockEntry{Earliest: 900, Latest: 1000, Grant: watermark.Grant{Clean: 2, Tombstones: watermark.NewPerTopic(1)}}.Encode(), EncodeStarts([]Start{{2, 1}})} {
 		applyControl(t, whole, body)
 		applyControl(t, part, body)

@@ -186,7 +186,7 @@ var testPolicy = Policy{RetentionMillis: 7, RetentionBytes: -1, Delete: true, De
 func (h *history) newCatalog() *Catalog {
 	c := New(testPartitions, testPolicy)
 	c.producers.maxPairs = h.limit
-	c.Reset(storage.Place{})
+	c.Reset(storage.Position{})
 	return c
 }
 
@@ -500,7 +500,7 @@ func (h *history) compareProducers(c *Catalog) {
 func (h *history) replay() {
 	from := h.rng.Uint64N(h.last() + 1)
 	c := h.newCatalog()
-	place := storage.Place{Index: from, Offset: h.offset}
+	place := storage.Position{Index: from, Offset: h.offset}
 	if from < h.last() {
 		place.Offset = h.log[from].offset
 	}

@@ -79,7 +79,7 @@ type objectTable struct {
 	sweeps    effects[sweep]
 }
 
-// sweep is an entry of [Sweep].
+// sweep is an entry of [CollectGarbage].
 type sweep struct{ index, oldest uint64 }
 
 func (t *objectTable) reset(*origin) {
@@ -271,15 +271,15 @@ func (t *objectTable) replace(partition uint32, l Objects) {
 	}
 }
 
-// Sweep proposes an entry that stamps the objects that are not live, and forgets those with a stamp up to index oldest. oldest must be
+// CollectGarbage proposes an entry that stamps the objects that are not live, and forgets those with a stamp up to index oldest. oldest must be
 // the index of a committed entry, or 0.
-func Sweep(oldest uint64) *Proposal {
+func CollectGarbage(oldest uint64) *Proposal {
 	return &Proposal{encode: func(*Catalog, Leader) ([]byte, error) { return encodeSweep(oldest), nil }}
 }
 
 func encodeSweep(oldest uint64) []byte { return binary.AppendUvarint([]byte{controlSweep}, oldest) }
 
-// addSweep adds an entry of [Sweep].
+// addSweep adds an entry of [CollectGarbage].
 func (t *objectTable) addSweep(e *entry) error {
 	d := field.NewReader(e.Body[1:])
 	oldest := d.UvarintUpTo(e.Index - 1)

@@ -99,8 +99,8 @@ func (r ObjectReader) Describe(o *Object) string {
 	return fmt.Sprintf("offsets %d to %d of %s/%d", o.First, o.End-1, t.Name, slices.Index(t.Partitions, o.Partition))
 }
 
-// NeedsSweep reports whether a sweep would stamp or forget an object.
-func (r ObjectReader) NeedsSweep(oldest uint64) bool {
+// NeedsGarbageCollection reports whether a sweep would stamp or forget an object.
+func (r ObjectReader) NeedsGarbageCollection(oldest uint64) bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	for partition := range r.objects.byPartition {

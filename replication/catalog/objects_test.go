@@ -113,7 +113,7 @@ func TestCheckpointBetweenObjects(t *testing.T) {
 			step()
 		}
 		late := New(10, DefaultPolicy)
-		late.Reset(storage.Place{Index: log[0].Index - 1, Offset: 1})
+		late.Reset(storage.Position{Index: log[0].Index - 1, Offset: 1})
 		for _, e := range log {
 			require.NoError(t, late.Add(&e, 0))
 			late.Commit(e.Index)
@@ -136,7 +136,7 @@ func FuzzAddObjects(f *testing.F) {
 	f.Add(appendObject(goldenObjects()[1:], objectOf(7, 0, 105)))
 	f.Fuzz(func(t *testing.T, body []byte) {
 		c := New(10, DefaultPolicy)
-		c.Reset(storage.Place{Index: 199, Offset: 1})
+		c.Reset(storage.Position{Index: 199, Offset: 1})
 		e := storage.NewEntry(200, 1, storage.KindControl, append([]byte{controlObjects}, body...))
 		if err := c.Add(&e, 0); err != nil {
 			require.ErrorIs(t, err, ErrMalformed)

@@ -83,8 +83,8 @@ func (t *producerTable) position(id int64) (position uint64, issued bool) {
 	return position, ids.origin != 0 && position < ids.skipped+t.log.next
 }
 
-// Founding returns a number that changes only with [Catalog.Refound].
-func (r ProducerReader) Founding() uint64 {
+// BootstrapID returns a number that changes only with [Catalog.Rebootstrap].
+func (r ProducerReader) BootstrapID() uint64 {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	return r.producers.ids.committed.skipped

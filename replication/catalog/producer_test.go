@@ -64,7 +64,7 @@ func (p *producerLog) check(want string, partition uint32, h *batch.Header) {
 // reloaded returns the catalog of a node that has read only a new checkpoint.
 func (p *producerLog) reloaded() *producerLog {
 	other := New(2000, DefaultPolicy)
-	other.Reset(storage.Place{Index: p.Next() - 1, Offset: 1})
+	other.Reset(storage.Position{Index: p.Next() - 1, Offset: 1})
 	for first, last := true, false; !last; first = false {
 		var body []byte
 		body, last = p.Part(first, 1000)
@@ -271,7 +271,7 @@ func TestProducerIDsAreNotUsedAgain(t *testing.T) {
 	p := newProducerLog(t)
 	id := p.issue(0)
 	lost := p.Reader().Producers().ID(100) // from an entry that the log has lost
-	p.Refound(5, FirstLevel)
+	p.Rebootstrap(5, FirstLevel)
 	require.EqualValues(t, 1<<32+5, serialOfID(p.Reader().Producers().ID(100))-serialOfID(lost))
 	other := p.reloaded()
 	require.Equal(t, p.Reader().Producers().ID(100), other.Reader().Producers().ID(100))

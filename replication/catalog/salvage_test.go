@@ -69,7 +69,7 @@ func (o *original) without(tablesKnown bool, lost ...uint64) *Salvager {
 // offsets bootstraps a cluster from a salvaged catalog, and describes the first partition of each topic there.
 func offsets(t *testing.T, c *Catalog) (topics []string) {
 	require.True(t, c.Reader().Complete())
-	c.Refound(0, FirstLevel)
+	c.Rebootstrap(0, FirstLevel)
 	r := (&producerLog{t, c}).reloaded().Reader()
 	for _, topic := range r.List("", 99) {
 		u, err := r.Usage(topic.Partitions[0])
@@ -132,7 +132,7 @@ func TestSalvageDoesNotReviveDeletedTopic(t *testing.T) {
 	}
 
 	incomplete := New(20, DefaultPolicy)
-	incomplete.Reset(storage.Place{Index: last, Offset: 2})
+	incomplete.Reset(storage.Position{Index: last, Offset: 2})
 	NewSalvager(incomplete).Finish(last+1, ends)
 	require.Equal(t, []string{"default 0-0", "recovered-1 0-1"}, offsets(t, incomplete))
 }

@@ -19,7 +19,7 @@ import (
 func TestScripts(t *testing.T) {
 	script.Run(t, func(t *testing.T) script.Commands {
 		s := &scripted{t: t, c: New(20, DefaultPolicy)}
-		s.c.KeepRoomFor([]string{"__reserved"})
+		s.c.ReserveSpaceFor([]string{"__reserved"})
 		return s.commands()
 	})
 }
@@ -46,7 +46,7 @@ func (s *scripted) commands() script.Commands {
 		"append":  func(a args) any { appendTo(s.t, s.c, partition(a)); return s.commit() },
 		"gap":     func(a args) any { return describe(nil, addAt(s.c, a.Number(0))) }, // appends to partition 1 at an offset
 		"trim":    func(a args) any { return s.propose(MoveStarts(0, Start{partition(a), a.Number(1)})) },
-		"sweep":   func(a args) any { return s.propose(Sweep(a.Number(0))) },
+		"sweep":   func(a args) any { return s.propose(CollectGarbage(a.Number(0))) },
 		"object": func(a args) any { // partition, first offset, end
 			o := objectOf(partition(a), a.Number(1), a.Number(2))
 			s.objects = append(s.objects, o.TieredID)
@@ -62,7 +62,7 @@ func (s *scripted) commands() script.Commands {
 		"commit":      func(args) any { s.holding = false; return s.commit() },
 		"truncate":    func(args) any { s.c.Truncate(s.c.Next() - 1); return nil },
 		"reload":      func(args) any { s.c = (&producerLog{s.t, s.c}).reloaded().Catalog; return nil }, // from a new checkpoint
-		"reset":       func(a args) any { s.c.Reset(storage.Place{Index: a.Number(0), Offset: 1}); return nil },
+		"reset":       func(a args) any { s.c.Reset(storage.Position{Index: a.Number(0), Offset: 1}); return nil },
 		"save-tiered": func(a args) any { s.c.SetDurable(watermark.State{Tiered: a.Number(0)}); return nil },
 		"unrecord":    func(a args) any { s.c.Unrecord(a.Number(0)); return nil },
 
@@ -78,7 +78,7 @@ func (s *scripted) commands() script.Commands {
 			return describe(len(live), err)
 		},
 		"unknown":     func(a args) any { return describe(s.c.Reader().Objects().Unknown(s.objects, a.Number(0))) },
-		"needs-sweep": func(a args) any { return s.c.Reader().Objects().NeedsSweep(a.Number(0)) },
+		"needs-sweep": func(a args) any { return s.c.Reader().Objects().NeedsGarbageCollection(a.Number(0)) },
 		"stored-from": func(a args) any { _, first, _ := s.c.Reader().Stored(partition(a)); return first },
 		"covers-log":  func(args) any { return s.c.Reader().CoversLog() },
 	}

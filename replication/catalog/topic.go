@@ -24,7 +24,7 @@ type topicTable struct {
 	waiters *waiters
 
 	maxPartitions  int
-	reservedTopics []string // see Catalog.KeepRoomFor
+	reservedTopics []string // see Catalog.ReserveSpaceFor
 	cluster        uint64   // see Catalog.SetCluster
 
 	topicIndex // readers do not use partition.end and partition.bytes

@@ -16,7 +16,7 @@ type TopicID [16]byte
 // topicIDPrefix keeps ids apart from Kafka's reserved ones, and their base64 form from beginning with '-'.
 const topicIDPrefix = "zue\x00"
 
-// ancestor is a cluster that had the log before [Catalog.Refound].
+// ancestor is a cluster that had the log before [Catalog.Rebootstrap].
 type ancestor struct {
 	cluster       uint64
 	nextPartition uint32 // at its end

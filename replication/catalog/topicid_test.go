@@ -27,7 +27,7 @@ func (p *producerLog) commitChanges(changes ...Change) {
 func (p *producerLog) restored(cluster uint64) *producerLog {
 	former := p.reloaded()
 	former.SetCluster(p.topics.cluster)
-	former.Refound(1, FirstLevel)
+	former.Rebootstrap(1, FirstLevel)
 	next := former.reloaded()
 	next.SetCluster(cluster)
 	return next

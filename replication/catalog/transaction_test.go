@@ -86,7 +86,7 @@ func TestCheckpointBetweenTransactions(t *testing.T) {
 		}
 		work(60)
 		late := New(10, DefaultPolicy)
-		late.Reset(storage.Place{Index: led.Next() - 1, Offset: 1})
+		late.Reset(storage.Position{Index: led.Next() - 1, Offset: 1})
 		all = append(all, late)
 		for first, last := true, false; !last; first = false {
 			work(rng.IntN(4))

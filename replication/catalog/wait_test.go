@@ -108,7 +108,7 @@ func TestWaitAgain(t *testing.T) {
 func TestWaitWhileIncomplete(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := New(10, DefaultPolicy)
-		c.Reset(storage.Place{Index: 2, Offset: 1})
+		c.Reset(storage.Position{Index: 2, Offset: 1})
 		woken := false
 		go func() { woken = c.Reader().Wait(t.Context(), at(5, 0)) == nil }()
 		synctest.Wait()

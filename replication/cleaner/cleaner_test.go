@@ -220,7 +220,7 @@ func TestUnreadableSegment(t *testing.T) {
 	require.NoError(t, f.Close())
 	log, err := storage.Open("d", n.o)
 	require.NoError(t, err)
-	require.NoError(t, log.Commit(log.LastPlace().Index))
+	require.NoError(t, log.Commit(log.LastPosition().Index))
 
 	c := New(Options{Log: log, Catalog: n.catalog.Reader(), SegmentBytes: storage.MinSegmentBytes})
 	require.ErrorIs(t, c.Run(), storage.ErrCorrupt)

@@ -33,10 +33,10 @@ func (t timer) isDue(now int64) bool { return t.running && t.due <= now }
 
 // timers are the timers of a segment.
 type timers struct {
-	looked    int64         // when the cleaner last looked at the segment
-	inspected storage.Place // the end of the segment for which truncated is known
-	stuck     bool          // cleaning has left removed records, because their batch would have become too large
-	truncated bool          // the file has bytes of truncated entries
+	looked    int64            // when the cleaner last looked at the segment
+	inspected storage.Position // the end of the segment for which truncated is known
+	stuck     bool             // cleaning has left removed records, because their batch would have become too large
+	truncated bool             // the file has bytes of truncated entries
 
 	removed    timer         // for records that readers no longer see
 	release    timer         // for letting compaction see the segment; it has no deadline
@@ -130,7 +130,7 @@ func (d *deadlines) hasRecordsAfter(s *storage.Segment, index uint64) bool {
 	if index >= s.Last.Index {
 		return false
 	}
-	p, err := d.log.PlaceAfter(index)
+	p, err := d.log.PositionAfter(index)
 	return err != nil || p.Offset < s.Last.Offset
 }
 

@@ -221,7 +221,7 @@ func TestDeadlineSparesOtherTopics(t *testing.T) {
 func TestDeadlineOfTruncatedEntries(t *testing.T) {
 	d := newTimed(t)
 	d.fill(0, 5, 1)
-	last := d.log.LastPlace().Index
+	last := d.log.LastPosition().Index
 	body := d.body(part{records: []storage.Record{{Timestamp: 1, Value: []byte(secret)}}})
 	require.NoError(t, d.log.WriteEntries(storage.NewEntry(last+1, 1, storage.KindBatches, body)))
 	_, err := d.log.Roll()

@@ -39,7 +39,7 @@ func (n *node) indexWithDamage(index uint64) storage.Entry {
 
 	n.log, err = storage.Open(n.dir, n.o)
 	require.NoError(n.t, err)
-	require.NoError(n.t, n.log.Commit(n.log.LastPlace().Index))
+	require.NoError(n.t, n.log.Commit(n.log.LastPosition().Index))
 	require.NoError(n.t, n.log.VisitRows(index, func(uint32, uint64, int) {}))
 	return found.Entry
 }
@@ -60,7 +60,7 @@ func TestExpiryOfImportedBatchThatWasIndexedWithDamage(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			n, _ := importingNode(t, 0, []int64{test.stamp, test.stamp})
-			first := n.log.LastPlace().Index - 1
+			first := n.log.LastPosition().Index - 1
 			other := n.change(catalog.Create, "b", 1)[0]
 			n.append(storage.KindBatches, n.body(part{partition: other, records: []storage.Record{{Timestamp: test.other}}}))
 			n.finishImport()

@@ -31,7 +31,7 @@ func importingNode(t *testing.T, first uint64, stamps []int64, settings ...catal
 }
 
 func (n *node) changeImport(ch catalog.Change) {
-	ch.Name, ch.Import, ch.LogEnd = "a", true, n.log.LastPlace().Offset
+	ch.Name, ch.Import, ch.LogEnd = "a", true, n.log.LastPosition().Offset
 	body, errs := n.catalog.Change([]catalog.Change{ch})
 	require.NoError(n.t, errs[0])
 	n.append(storage.KindControl, body)

@@ -267,7 +267,7 @@ func (m *model) reopen() {
 // uncommitted appends entries that are never committed, and runs the cleaner before they are removed.
 func (m *model) uncommitted(partitions []uint32) {
 	m.t.Helper()
-	last := m.log.LastPlace()
+	last := m.log.LastPosition()
 	for i := range uint64(3) {
 		require.NoError(m.t, m.log.WriteEntries(storage.NewEntry(last.Index+1+i, 1, storage.KindBatches, m.body(m.parts(partitions)...))))
 	}
@@ -340,7 +340,7 @@ func TestModel(t *testing.T) {
 					m.now += m.rng.Int64N(40)
 					tombstones := m.cleaner.Progress().Compacted
 					m.allowed = m.allowed.Max(tombstones)
-					m.grant(min(m.catalog.Keep()-1, m.log.LastPlace().Index), tombstones)
+					m.grant(min(m.catalog.Keep()-1, m.log.LastPosition().Index), tombstones)
 				case n < 75:
 					m.checkpoint()
 				case n < 80:

@@ -42,7 +42,7 @@ func (n *node) openUpTo(committed uint64) {
 	n.log, err = storage.Open(n.dir, n.o)
 	require.NoError(n.t, err)
 	n.catalog = catalog.New(1_000_000, catalog.DefaultPolicy)
-	base, last := n.log.FirstPlace(), n.log.LastPlace().Index
+	base, last := n.log.FirstPosition(), n.log.LastPosition().Index
 	n.catalog.Reset(base)
 	for index := base.Index; index < last; {
 		entries, lease, err := n.log.ReadEntries(nil, index+1, last, 1<<20)
@@ -62,7 +62,7 @@ func (n *node) openUpTo(committed uint64) {
 // append appends an entry and commits it.
 func (n *node) append(kind storage.Kind, body []byte) (index uint64) {
 	n.t.Helper()
-	p := n.log.LastPlace()
+	p := n.log.LastPosition()
 	e := storage.NewEntry(p.Index+1, 1, kind, body)
 	require.NoError(n.t, n.catalog.Add(&e, p.Offset))
 	require.NoError(n.t, n.log.WriteEntries(e))

@@ -13,11 +13,11 @@ import (
 // of the log.
 type obsolete struct {
 	batches []examined
-	bits    []uint64    // for each record of the batches, whether it is obsolete
-	records uint32      // number of records of the batches
-	count   int         // number of obsolete records
-	next    int         // the batch that choose will look at next
-	rooms   []entryRoom // of all entries with batches
+	bits    []uint64         // for each record of the batches, whether it is obsolete
+	records uint32           // number of records of the batches
+	count   int              // number of obsolete records
+	next    int              // the batch that choose will look at next
+	rooms   []entryFreeSpace // of all entries with batches
 
 	keep  []bool // see choose
 	plain []byte // buffer for a batch without compression
@@ -34,8 +34,8 @@ type examined struct {
 	rewritten bool   // an earlier rewrite of the segment has dealt with it
 }
 
-// entryRoom says by how many bytes an entry may grow.
-type entryRoom struct {
+// entryFreeSpace says by how many bytes an entry may grow.
+type entryFreeSpace struct {
 	index uint64
 	bytes int
 }
@@ -50,7 +50,7 @@ func (o *obsolete) reset() {
 // measure subtracts a batch of this size from the room of its entry. It must be called for each batch of the segment in order.
 func (o *obsolete) measure(index uint64, size int) {
 	if n := len(o.rooms); n == 0 || o.rooms[n-1].index != index {
-		o.rooms = append(o.rooms, entryRoom{index, storage.MaxBatchBytes})
+		o.rooms = append(o.rooms, entryFreeSpace{index, storage.MaxBatchBytes})
 	}
 	o.rooms[len(o.rooms)-1].bytes -= size + batch.TableBytes(2) // its row, and perhaps a gap row
 }
@@ -60,7 +60,7 @@ func (o *obsolete) grow(index uint64, n int) bool {
 	if n <= 0 {
 		return true
 	}
-	i, found := slices.BinarySearchFunc(o.rooms, index, func(r entryRoom, index uint64) int { return cmp.Compare(r.index, index) })
+	i, found := slices.BinarySearchFunc(o.rooms, index, func(r entryFreeSpace, index uint64) int { return cmp.Compare(r.index, index) })
 	if !found || o.rooms[i].bytes < n {
 		return false
 	}

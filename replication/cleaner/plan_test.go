@@ -46,7 +46,7 @@ func TestChoose(t *testing.T) {
 						}
 					}
 					c.dead = c.Bytes - c.live
-					c.Before, c.Last = storage.Place{Index: before, Offset: before}, storage.Place{Index: indexes[i], Offset: indexes[i]}
+					c.Before, c.Last = storage.Position{Index: before, Offset: before}, storage.Position{Index: indexes[i], Offset: indexes[i]}
 					before = indexes[i]
 					total, live = total+c.Bytes, live+c.live
 				}

@@ -63,7 +63,7 @@ func TestCatalogResetInRun(t *testing.T) {
 			n.fill(partition, 1500, 15_000)
 			n.allow(0)
 			o := Options{Log: n.log, Catalog: n.catalog.Reader(), SegmentBytes: storage.MinSegmentBytes}
-			hook(&o, func() { n.catalog.Reset(n.log.LastPlace()) })
+			hook(&o, func() { n.catalog.Reset(n.log.LastPosition()) })
 			c := New(o)
 			require.NoError(t, c.Run())
 			require.Equal(t, 2, n.keys(partition)["k"])
@@ -77,13 +77,13 @@ func TestCatalogResetInRun(t *testing.T) {
 func TestEarlierCatalog(t *testing.T) {
 	n, _, _, _ := deletedKey(t)
 	n.change(catalog.Create, "u", 1)
-	n.allow(n.log.LastPlace().Index) // after the restart, the cleaner looks for tombstones
+	n.allow(n.log.LastPosition().Index) // after the restart, the cleaner looks for tombstones
 	n.change(catalog.Alter, "u", 0, compact)
 	c := n.smallCleaner(nil)
 	require.NoError(t, c.Run())
 	saved := c.Progress().Compacted
 	require.NotZero(t, saved)
-	altered := n.log.LastPlace().Index
+	altered := n.log.LastPosition().Index
 
 	require.NoError(t, n.log.Close())
 	n.openUpTo(altered - 1)
@@ -149,7 +149,7 @@ func TestExceptionOfUnknownTopic(t *testing.T) {
 	d := newTimed(t)
 	d.fill(0, 100, 1)
 	d.allow(0)
-	beforeTopic := d.log.LastPlace().Index
+	beforeTopic := d.log.LastPosition().Index
 	p := d.change(catalog.Create, "t", 1, compact, setting(catalog.MinCompactionLagMillis, day))[0]
 	d.node.put(p, "k", []byte("v"))
 	tombstone := d.node.put(p, "k", nil)

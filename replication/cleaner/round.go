@@ -56,7 +56,7 @@ type round struct {
 func (r *round) run(segments []segment) error {
 	if planted.Bug("uncommitted value kills") {
 		if starts := r.compactor.log.Starts(); len(starts) > 0 && starts[len(starts)-1].Index >= r.limit {
-			r.segment = storage.Segment{Before: starts[len(starts)-1], Last: r.compactor.log.LastPlace()}
+			r.segment = storage.Segment{Before: starts[len(starts)-1], Last: r.compactor.log.LastPosition()}
 			_, _ = r.choosePartitions(), r.read()
 		}
 	}

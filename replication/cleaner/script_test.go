@@ -64,7 +64,7 @@ func (d *timed) commands() script.Commands {
 		"on-time":     silent(func(args) { require.Zero(d.t, d.c.Delay()) }),
 		"has":         func(a args) any { return d.has(a.Word(0)) },
 		"records":     func(a args) any { return d.keys(d.partitionOf(a)) },
-		"last-index":  func(args) any { return d.log.LastPlace().Index },
+		"last-index":  func(args) any { return d.log.LastPosition().Index },
 		"compacted":   func(args) any { return d.c.Progress().Compacted },
 		"forgettable": func(args) any { return d.catalog.EncodeForget(d.c.Progress().Purged) != nil }, // an aborted range
 		"delay": func(args) any {
@@ -90,7 +90,7 @@ func (d *timed) createLagging(a script.Args) {
 // changeImport begins or finishes an import.
 func (d *timed) changeImport(op catalog.Op, a script.Args) {
 	body, errs := d.catalog.Change([]catalog.Change{{
-		Op: op, Name: a.Word(0), Partitions: 1, Settings: d.parseSettings(a.Words[1:]), Import: true, Source: "kafka", LogEnd: d.log.LastPlace().Offset,
+		Op: op, Name: a.Word(0), Partitions: 1, Settings: d.parseSettings(a.Words[1:]), Import: true, Source: "kafka", LogEnd: d.log.LastPosition().Offset,
 	}})
 	require.NoError(d.t, errs[0])
 	d.append(storage.KindControl, body)

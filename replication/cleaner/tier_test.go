@@ -26,7 +26,7 @@ func tieredNode(t *testing.T) (n *node, c *Cleaner, batchBytes int64) {
 	var indexes []uint64
 	for range 10 {
 		n.fill(1, 10, 1)
-		indexes, n.now = append(indexes, n.log.LastPlace().Index), n.now+1000
+		indexes, n.now = append(indexes, n.log.LastPosition().Index), n.now+1000
 		n.mark(0, 0)
 	}
 	u, _ := n.catalog.Reader().Usage(1)

@@ -62,7 +62,7 @@ func TestCommitIsDurableBeforeOldValueGoes(t *testing.T) {
 	require.NoError(t, errors.Join(d.c.Run(), d.log.Sync()))
 
 	d.appendEncoded(0, marker(catalog.Commit))
-	commit := d.log.LastPlace().Index
+	commit := d.log.LastPosition().Index
 	d.disk.Inject(func(op vfs.Op, _ string) error {
 		if op == vfs.OpRename && d.log.DurableIndex() < commit {
 			t.Error("after a power failure, the key would have no committed value")

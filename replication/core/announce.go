@@ -19,7 +19,7 @@ func (c *Core) announceCommit() {
 	}
 	lastChange := c.raft.confs[len(c.raft.confs)-1].index
 	// If the entry was cleaned, the beginning of the log stands in for it, because only committed entries are cleaned.
-	committed, err := c.log.PlaceAfter(max(lastChange, c.log.FirstPlace().Index))
+	committed, err := c.log.PositionAfter(max(lastChange, c.log.FirstPosition().Index))
 	if err != nil {
 		return // the next announcement tries again
 	}
@@ -39,7 +39,7 @@ func (c *Core) learnCommit(m *Message) {
 	if len(c.tail.writes) > 0 {
 		return // an unfinished write may replace the entry; the announcement will be repeated
 	}
-	if own, err := c.log.PlaceAfter(m.Committed.Index); err != nil || own != m.Committed {
+	if own, err := c.log.PositionAfter(m.Committed.Index); err != nil || own != m.Committed {
 		return
 	}
 	// A leader of an earlier term than the sender's need not have the entry, so this node must no longer follow one.

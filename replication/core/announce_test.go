@@ -101,7 +101,7 @@ func TestAnnouncedCommitMustMatchTheLog(t *testing.T) {
 	announcement.Term += 5
 
 	otherHistory, missingEntry := announcement, announcement
-	otherHistory.Committed.Chain++
+	otherHistory.Committed.ChainHash++
 	missingEntry.Committed.Index += 100
 	for _, m := range []*core.Message{&otherHistory, &missingEntry} {
 		require.NoError(t, stale.core.Step(m))

@@ -299,13 +299,13 @@ func (c *Core) quorum() int {
 }
 
 // Refusal returns the error with which this node, as the leader, would now refuse each append to a reserved topic, or nil.
-func (c *Core) Refusal() error { return c.refusalFor(RoomForReserved) }
+func (c *Core) Refusal() error { return c.refusalFor(SpaceForReserved) }
 
 // RefusalOfRecords is like Refusal, for appends to all other topics.
-func (c *Core) RefusalOfRecords() error { return c.refusalFor(RoomForAll) }
+func (c *Core) RefusalOfRecords() error { return c.refusalFor(SpaceForAll) }
 
 // refusalFor returns the error with which this node, as the leader, would now refuse each append that needs this room, or nil.
-func (c *Core) refusalFor(room Room) error {
+func (c *Core) refusalFor(room FreeSpace) error {
 	switch {
 	case c.err != nil || !c.leads():
 		return nil
@@ -346,7 +346,7 @@ func (c *Core) propose(a *Append) {
 		c.appends.complete(a, fmt.Errorf("%w: %d in sync, %d required", ErrInsufficientISR, n, c.quorum()))
 		return
 	}
-	if !a.Independent && !c.hasRoom(a) { // for independent batches, see assignOffsets
+	if !a.Independent && !c.hasFreeSpace(a) { // for independent batches, see assignOffsets
 		c.appends.complete(a, ErrDiskFull)
 		return
 	}
@@ -480,11 +480,11 @@ func (c *Core) assignOffsets(a *Append) bool {
 	leftOut, index := 0, uint64(0) // index is that of the last entry with a duplicate
 	var refused error
 	var markers []catalog.Marker // in the entry so far
-	room := c.quorumHas(RoomForAll)
+	room := c.quorumHas(SpaceForAll)
 	for i := range a.Batches {
 		b := &a.Batches[i]
 		b.Duplicate, b.Err = false, ErrDiskFull
-		if room || c.quorumHas(c.roomForBatch(b)) {
+		if room || c.quorumHas(c.freeSpaceForBatch(b)) {
 			b.Err = c.assignOffset(b, markers, &index)
 		}
 		if a.Imported && !errors.Is(b.Err, catalog.ErrUnknown) {
@@ -519,9 +519,9 @@ func (c *Core) assignOffsets(a *Append) bool {
 
 // awaitDuplicate completes an append that needs no new entry, when the earlier entry with this index is acknowledged.
 func (c *Core) awaitDuplicate(a *Append, index uint64) {
-	p, err := c.tail.placeAfter(index)
+	p, err := c.tail.positionAfter(index)
 	switch {
-	case index <= c.log.FirstPlace().Index: // it was committed, and retention has removed it
+	case index <= c.log.FirstPosition().Index: // it was committed, and retention has removed it
 		a.Index, a.Copies = index, c.quorum()
 		c.appends.complete(a, nil)
 	case err != nil: // the producer can try again after the repair

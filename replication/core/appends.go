@@ -137,7 +137,7 @@ func (c *Core) resolveInDoubt() {
 		if a.Index > c.visible {
 			return false
 		}
-		p, err := c.log.PlaceAfter(a.Index)
+		p, err := c.log.PositionAfter(a.Index)
 		switch {
 		case err == nil && p.Term != a.Term:
 			s.reject(a, c.leader, fmt.Errorf("%w any more: another leader has replaced the entry of this append", ErrNotLeader))

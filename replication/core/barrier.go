@@ -13,13 +13,13 @@ import (
 // ErrNoLeader reports that no leader answered a barrier in time.
 var ErrNoLeader = errors.New("no leader answered in time")
 
-// Barrier is a request for an up-to-date end offset. All records that were acknowledged to any client before the
+// ReadIndex is a request for an up-to-date end offset. All records that were acknowledged to any client before the
 // request are below it.
-type Barrier struct {
+type ReadIndex struct {
 	// Tag is for the caller. The core does not use it.
 	Tag any
 
-	// End is the end offset, unless Err is set. Both are valid when the barrier is in [Output.Barriers].
+	// End is the end offset, unless Err is set. Both are valid when the barrier is in [Output.ReadIndexRequests].
 	End uint64
 	Err error
 
@@ -31,19 +31,19 @@ type Barrier struct {
 	term  uint64 // of that request; 0: none
 }
 
-// maxBarriers bounds the number of pending barriers.
-const maxBarriers = 10_000
+// maxReadIndexRequests bounds the number of pending barriers.
+const maxReadIndexRequests = 10_000
 
-// barriers holds the barriers that are not complete.
-type barriers struct {
-	waiting  []*Barrier
-	refusals []*Barrier // complete barriers of the core itself: see refusal
-	done     []*Barrier // other complete barriers, for Ready
-	sequence uint64     // number of requests to raft
+// readIndexRequests holds the barriers that are not complete.
+type readIndexRequests struct {
+	waiting  []*ReadIndex
+	refusals []*ReadIndex // complete barriers of the core itself: see refusal
+	done     []*ReadIndex // other complete barriers, for Ready
+	sequence uint64       // number of requests to raft
 }
 
 // complete completes a barrier.
-func (s *barriers) complete(b *Barrier) {
+func (s *readIndexRequests) complete(b *ReadIndex) {
 	if _, own := b.Tag.(*refusal); own {
 		s.refusals = append(s.refusals, b)
 		return
@@ -52,8 +52,8 @@ func (s *barriers) complete(b *Barrier) {
 }
 
 // completeIf completes the selected barriers, with this end offset or this error.
-func (s *barriers) completeIf(selected func(*Barrier) bool, end uint64, err error) {
-	s.waiting = slices.DeleteFunc(s.waiting, func(b *Barrier) bool {
+func (s *readIndexRequests) completeIf(selected func(*ReadIndex) bool, end uint64, err error) {
+	s.waiting = slices.DeleteFunc(s.waiting, func(b *ReadIndex) bool {
 		if !selected(b) {
 			return false
 		}
@@ -64,10 +64,12 @@ func (s *barriers) completeIf(selected func(*Barrier) bool, end uint64, err erro
 }
 
 // completeAll completes all barriers with an error.
-func (s *barriers) completeAll(err error) { s.completeIf(func(*Barrier) bool { return true }, 0, err) }
+func (s *readIndexRequests) completeAll(err error) {
+	s.completeIf(func(*ReadIndex) bool { return true }, 0, err)
+}
 
 // setIndex records raft's answer to a request.
-func (s *barriers) setIndex(r raft.ReadState) {
+func (s *readIndexRequests) setIndex(r raft.ReadState) {
 	for _, b := range s.waiting {
 		if string(b.id[:]) == string(r.RequestCtx) {
 			b.index = r.Index
@@ -76,47 +78,47 @@ func (s *barriers) setIndex(r raft.ReadState) {
 }
 
 // completeVisible completes the barriers whose index is visible to readers. end is the end offset that readers see.
-func (s *barriers) completeVisible(visible, end uint64) {
-	s.completeIf(func(b *Barrier) bool { return b.index > 0 && max(b.index, b.after) <= visible }, end, nil)
+func (s *readIndexRequests) completeVisible(visible, end uint64) {
+	s.completeIf(func(b *ReadIndex) bool { return b.index > 0 && max(b.index, b.after) <= visible }, end, nil)
 }
 
-// Barrier starts a barrier. The next [Output] or a later one contains it when it is complete.
-func (c *Core) Barrier(b *Barrier) {
+// ReadIndex starts a barrier. The next [Output] or a later one contains it when it is complete.
+func (c *Core) ReadIndex(b *ReadIndex) {
 	defer c.guard()
 	switch {
 	case c.err != nil || c.closing:
 		b.Err = ErrStopped
-	case len(c.barriers.waiting) >= maxBarriers:
+	case len(c.readIndexRequests.waiting) >= maxReadIndexRequests:
 		b.Err = ErrOverloaded
 	case c.BasicStatus().Role == RoleRemoved:
 		b.Err = ErrNoLeader
 	}
 	if b.Err != nil || c.solo != nil { // without raft, readers see all acknowledged records
 		b.End = c.log.EndOffset()
-		c.barriers.complete(b)
+		c.readIndexRequests.complete(b)
 		return
 	}
 	b.since = c.ticks
 	// The id must be unique in the cluster, because the leader finds requests by their ids. A repeated request keeps its id,
 	// so that a slow response to the first one still counts.
-	c.barriers.sequence++
+	c.readIndexRequests.sequence++
 	binary.LittleEndian.PutUint64(b.id[:], uint64(c.st.self))
 	binary.LittleEndian.PutUint64(b.id[8:], c.nonce)
-	binary.LittleEndian.PutUint64(b.id[16:], c.barriers.sequence)
-	c.barriers.waiting = append(c.barriers.waiting, b)
+	binary.LittleEndian.PutUint64(b.id[16:], c.readIndexRequests.sequence)
+	c.readIndexRequests.waiting = append(c.readIndexRequests.waiting, b)
 	c.requestReadIndex(b)
 }
 
 // Drain starts a barrier that also waits until all entries that this leader has proposed to raft are committed. If the node still
 // leads in the same term then, each append that had failed before the call is visible, or never will be.
-func (c *Core) Drain(b *Barrier) {
+func (c *Core) Drain(b *ReadIndex) {
 	c.processReady() // so that the tail has all proposed entries
 	b.after = c.tail.last.Index
-	c.Barrier(b)
+	c.ReadIndex(b)
 }
 
 // requestReadIndex asks raft for the commit index of the current leader. Request and answer may get lost.
-func (c *Core) requestReadIndex(b *Barrier) {
+func (c *Core) requestReadIndex(b *ReadIndex) {
 	if c.rn == nil || !c.mayAnswerReadIndex() || c.leader == 0 { // without a leader, raft would drop the request
 		return // the next tick asks again
 	}
@@ -138,7 +140,7 @@ func (c *Core) mayAnswerReadIndex() bool {
 	if c.role != raft.StateLeader {
 		return true
 	}
-	p, err := c.tail.placeAfter(c.visible)
+	p, err := c.tail.positionAfter(c.visible)
 	return err == nil && p.Term == c.term
 }
 
@@ -157,19 +159,19 @@ func (c *Core) refuse(r refusal) {
 		c.confirmRefusal(&r)
 		return
 	}
-	c.Drain(&Barrier{Tag: &r})
+	c.Drain(&ReadIndex{Tag: &r})
 }
 
 // completeRefused completes the refused appends whose barrier is complete.
 func (c *Core) completeRefused() {
-	for _, b := range c.barriers.refusals {
+	for _, b := range c.readIndexRequests.refusals {
 		if r := b.Tag.(*refusal); b.Err != nil {
 			c.appends.reject(r.append, c.leader, ErrNotLeader)
 		} else {
 			c.confirmRefusal(r)
 		}
 	}
-	c.barriers.refusals = nil
+	c.readIndexRequests.refusals = nil
 }
 
 // confirmRefusal completes a refused append, but not before its duplicates may be acknowledged.
@@ -185,11 +187,11 @@ func (c *Core) confirmRefusal(r *refusal) {
 	}
 }
 
-// tickBarriers completes barriers whose time is up, and repeats requests that were not answered.
-func (c *Core) tickBarriers() {
-	late := func(b *Barrier) bool { return c.ticks-b.since >= uint64(c.cfg.TimeoutTicks) }
-	c.barriers.completeIf(late, 0, ErrNoLeader)
-	for _, b := range slices.Clone(c.barriers.waiting) { // raft may answer at once, and change the slice
+// tickReadIndexRequests completes barriers whose time is up, and repeats requests that were not answered.
+func (c *Core) tickReadIndexRequests() {
+	late := func(b *ReadIndex) bool { return c.ticks-b.since >= uint64(c.cfg.TimeoutTicks) }
+	c.readIndexRequests.completeIf(late, 0, ErrNoLeader)
+	for _, b := range slices.Clone(c.readIndexRequests.waiting) { // raft may answer at once, and change the slice
 		if b.index == 0 && (b.term != c.term || c.ticks-b.asked >= uint64(c.cfg.ElectionTicks)) {
 			c.requestReadIndex(b)
 		}

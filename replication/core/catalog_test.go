@@ -151,7 +151,7 @@ func TestJoinSingleServer(t *testing.T) {
 			if truncated {
 				log, err := storage.Open("log", storage.Options{FS: n.disk, Executor: executor.NewManual(n.now), SegmentBytes: storage.MinSegmentBytes})
 				require.NoError(t, err)
-				require.NoError(t, log.TruncatePrefix(log.LastPlace().Index))
+				require.NoError(t, log.TruncatePrefix(log.LastPosition().Index))
 				require.NotZero(t, log.FirstOffset())
 				require.NoError(t, log.Close())
 			}

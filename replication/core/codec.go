@@ -122,21 +122,21 @@ func (m *Message) Encode(reserve int) [][]byte {
 	case KindHello, KindWelcome:
 		b = append(b, m.Phase)
 		b = binary.LittleEndian.AppendUint64(b, m.Nonce)
-		b = appendIDs(b, m.Founders)
+		b = appendIDs(b, m.InitialVoters)
 		b = appendIndexedList(b, &m.list)
 	case KindPromise, KindPromised:
-		b = appendIDs(b, m.Founders)
+		b = appendIDs(b, m.InitialVoters)
 	case KindReport:
 		r := &m.Report
 		b = field.AppendUvarints(b, r.First, r.Commit, r.End, r.Last, uint64(r.Clock))
 		b = r.Compacted.AppendTo(b)
-		b = field.AppendUvarints(b, uint64(r.Room), r.Checkpoint, r.Wanted, uint64(r.Wake), r.Purged)
+		b = field.AppendUvarints(b, uint64(r.FreeSpace), r.Checkpoint, r.Wanted, uint64(r.Wake), r.Purged)
 		b = append(b, byte(r.MaxLevel))
 		b = field.AppendUvarints(b, r.SeenClaim, r.Retention.Millis, r.Retention.Bytes, r.Retention.BucketKeepMillis)
-	case KindFetch, KindCopy:
+	case KindFetch, KindStateTransfer:
 		b = field.AppendUvarints(b, m.FirstIndex, m.LastIndex)
 	case KindCommitted:
-		b = appendPlace(b, &m.Committed)
+		b = appendPosition(b, &m.Committed)
 		b = field.AppendUvarints(b, m.Term)
 	case KindStored:
 		return m.appendStored(b)
@@ -300,16 +300,16 @@ func DecodeMessage(b []byte) (*Message, error) {
 		m.Raft = r.raft()
 	case KindHello, KindWelcome:
 		m.Phase, m.Nonce = r.Byte(), r.Uint64()
-		m.Founders = readIDs[PeerID](&r.Reader)
+		m.InitialVoters = readIDs[PeerID](&r.Reader)
 		m.list = readIndexedList(&r.Reader)
 	case KindPromise, KindPromised:
-		m.Founders = readIDs[PeerID](&r.Reader)
+		m.InitialVoters = readIDs[PeerID](&r.Reader)
 	case KindJoin, KindCampaign:
 	case KindCommitted:
 		m.Committed, m.Term = r.place(), r.Uvarint()
 	case KindReport:
 		m.Report = r.report()
-	case KindFetch, KindCopy:
+	case KindFetch, KindStateTransfer:
 		m.FirstIndex, m.LastIndex = r.Uvarint(), r.Uvarint()
 	case KindStored:
 		m.FirstIndex, m.LastIndex = r.Uvarint(), r.Uvarint()
@@ -476,7 +476,7 @@ func (r *messageReader) entry(f *entryFields, term, index *uint64) {
 func (r *messageReader) report() Report {
 	s := Report{First: r.Uvarint(), Commit: r.Uvarint(), End: r.Uvarint(), Last: r.Uvarint(), Clock: int64(r.Uvarint())}
 	s.Compacted = watermark.ReadPerTopic(&r.Reader)
-	if s.Room = Room(r.Byte()); s.Room > RoomForNone {
+	if s.FreeSpace = FreeSpace(r.Byte()); s.FreeSpace > SpaceForNone {
 		r.Fail("room is more than 2")
 	}
 	s.Checkpoint, s.Wanted, s.Wake, s.Purged, s.MaxLevel = r.Uvarint(), r.Uvarint(), int64(r.Uvarint()), r.Uvarint(), catalog.Level(r.Byte())
@@ -494,14 +494,14 @@ func (m *Message) appendStored(b []byte) [][]byte {
 	s, from := m.Stored, &m.Source
 	b = from.Compacted.AppendTo(append(b, 1))
 	b = field.AppendUvarints(b, from.Raise, from.Decided, from.Forgotten, from.Tiered, s.Through)
-	b = appendPlace(appendPlace(b, &m.Origin), &s.Upto)
+	b = appendPosition(appendPosition(b, &m.Origin), &s.Upto)
 	b = append(b, s.Format)
 	b = binary.LittleEndian.AppendUint32(b, s.Seed)
 	return [][]byte{binary.AppendUvarint(b, uint64(len(s.Bytes))), s.Bytes}
 }
 
-func appendPlace(b []byte, p *storage.Place) []byte {
-	return binary.LittleEndian.AppendUint64(field.AppendUvarints(b, p.Index, p.Term, p.Offset), p.Chain)
+func appendPosition(b []byte, p *storage.Position) []byte {
+	return binary.LittleEndian.AppendUint64(field.AppendUvarints(b, p.Index, p.Term, p.Offset), p.ChainHash)
 }
 
 func (r *messageReader) stored(m *Message) {
@@ -517,6 +517,6 @@ func (r *messageReader) stored(m *Message) {
 	s.Bytes = r.long()
 }
 
-func (r *messageReader) place() storage.Place {
-	return storage.Place{Index: r.Uvarint(), Term: r.Uvarint(), Offset: r.Uvarint(), Chain: r.Uint64()}
+func (r *messageReader) place() storage.Position {
+	return storage.Position{Index: r.Uvarint(), Term: r.Uvarint(), Offset: r.Uvarint(), ChainHash: r.Uint64()}
 }

@@ -61,32 +61,32 @@ func goldenMessages() map[string]*Message {
 		return out
 	}
 	hello := message(KindHello)
-	hello.Phase, hello.Nonce, hello.Founders = 2, 0x0102030405060708, []PeerID{other, 2}
+	hello.Phase, hello.Nonce, hello.InitialVoters = 2, 0x0102030405060708, []PeerID{other, 2}
 	hello.list = someState().list
 	welcome := message(KindWelcome)
 	welcome.Phase, welcome.Nonce = 2, 9
 	promise := message(KindPromise)
-	promise.Founders = []PeerID{other, 2}
+	promise.InitialVoters = []PeerID{other, 2}
 	promised := message(KindPromised)
-	promised.Founders = []PeerID{other, 2}
+	promised.InitialVoters = []PeerID{other, 2}
 	report := message(KindReport)
 	report.Report = Report{First: 10, Commit: 300, End: 301, Last: 210, Clock: 1_800_000_005_000,
-		Cleaned:    Cleaned{watermark.Progress{Compacted: watermark.NewPerTopic(150, watermark.Exception{Topic: 3, Index: 30}), Purged: 140}, Needs{Room: RoomForReserved, Wanted: 205, Wake: 1_800_000_006_000}},
+		Cleaned:    Cleaned{watermark.Progress{Compacted: watermark.NewPerTopic(150, watermark.Exception{Topic: 3, Index: 30}), Purged: 140}, Needs{FreeSpace: SpaceForReserved, Wanted: 205, Wake: 1_800_000_006_000}},
 		Checkpoint: 120, MaxLevel: 1, SeenClaim: 9, Retention: RetentionLimits{Millis: 3_600_000, Bytes: 1 << 30, BucketKeepMillis: 86_400_000}}
 	fetch := message(KindFetch)
 	fetch.FirstIndex, fetch.LastIndex = 200, 205
-	copyRequest := message(KindCopy)
+	copyRequest := message(KindStateTransfer)
 	copyRequest.FirstIndex, copyRequest.LastIndex = 101, 205
 	stored := message(KindStored)
 	stored.FirstIndex, stored.LastIndex = 101, 205
-	stored.Origin = storage.Place{Index: 1, Term: 1, Chain: 0x1122334455667788}
+	stored.Origin = storage.Position{Index: 1, Term: 1, ChainHash: 0x1122334455667788}
 	stored.Source = watermark.Source{Compacted: watermark.NewPerTopic(150, watermark.Exception{Topic: 3, Index: 30}), Raise: 180, Decided: 190, Forgotten: 90, Tiered: 80}
 	stored.Stored = &storage.Stored{
 		RawEntries: storage.RawEntries{Format: 3, Seed: 0x5eed, Bytes: []byte("entries!")}, Through: 160,
-		Upto: storage.Place{Index: 155, Term: 6, Offset: 300, Chain: 0x1234},
+		Upto: storage.Position{Index: 155, Term: 6, Offset: 300, ChainHash: 0x1234},
 	}
 	committed := message(KindCommitted)
-	committed.Committed, committed.Term = storage.Place{Index: 202, Term: 6, Offset: 300, Chain: 0x0102030405060708}, 7
+	committed.Committed, committed.Term = storage.Position{Index: 202, Term: 6, Offset: 300, ChainHash: 0x0102030405060708}, 7
 	cannotHelp := message(KindStored)
 	cannotHelp.FirstIndex, cannotHelp.LastIndex = 101, 205
 	entries := message(KindEntries)
@@ -264,19 +264,19 @@ func someMessage(rng *rand.Rand) *Message {
 	case KindRaft:
 		m.Raft = someRaft(rng)
 	case KindHello, KindWelcome:
-		m.Phase, m.Nonce, m.Founders, m.list = byte(rng.Uint32()), random(rng), someIDs[PeerID](rng), someList(rng)
+		m.Phase, m.Nonce, m.InitialVoters, m.list = byte(rng.Uint32()), random(rng), someIDs[PeerID](rng), someList(rng)
 	case KindPromise, KindPromised:
-		m.Founders = someIDs[PeerID](rng)
+		m.InitialVoters = someIDs[PeerID](rng)
 	case KindReport:
 		m.Report = Report{random(rng), random(rng), random(rng), random(rng), int64(random(rng)),
 			Cleaned{watermark.Progress{Compacted: watermark.NewPerTopic(random(rng), watermark.Exception{Topic: 3, Index: random(rng)}), Purged: random(rng)},
-				Needs{Room(rng.IntN(3)), random(rng), int64(random(rng))}},
+				Needs{FreeSpace(rng.IntN(3)), random(rng), int64(random(rng))}},
 			random(rng), catalog.Level(rng.Uint32()), random(rng), RetentionLimits{random(rng), random(rng), random(rng)}}
 	case KindStored:
 		m.FirstIndex, m.LastIndex = random(rng), random(rng)
 		if rng.IntN(2) == 0 {
-			place := func() storage.Place {
-				return storage.Place{Index: random(rng), Term: random(rng), Offset: random(rng), Chain: random(rng)}
+			place := func() storage.Position {
+				return storage.Position{Index: random(rng), Term: random(rng), Offset: random(rng), ChainHash: random(rng)}
 			}
 			m.Origin = place()
 			m.Source = watermark.Source{Compacted: watermark.NewPerTopic(random(rng), watermark.Exception{Topic: 3, Index: random(rng)}),
@@ -284,9 +284,9 @@ func someMessage(rng *rand.Rand) *Message {
 			m.Stored = &storage.Stored{RawEntries: storage.RawEntries{Format: byte(random(rng)), Seed: uint32(random(rng)), Bytes: make([]byte, rng.IntN(9))}, Through: random(rng), Upto: place()}
 		}
 	case KindCommitted:
-		m.Committed = storage.Place{Index: random(rng), Term: random(rng), Offset: random(rng), Chain: random(rng)}
+		m.Committed = storage.Position{Index: random(rng), Term: random(rng), Offset: random(rng), ChainHash: random(rng)}
 		m.Term = random(rng)
-	case KindFetch, KindCopy:
+	case KindFetch, KindStateTransfer:
 		m.FirstIndex, m.LastIndex = random(rng), random(rng)
 	case KindEntries:
 		m.FirstIndex, m.LastIndex, m.Entries = random(rng), random(rng), someEntries(rng)

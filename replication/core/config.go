@@ -62,7 +62,7 @@ type Config struct {
 	// BucketKeep is how far back this node wants restores from a bucket to go: see [Core.MayPruneBucket]. Negative: it has no bucket.
 	BucketKeep time.Duration
 	// ReservedTopics are the topics that the caller itself relies on. They take records for longer when the disks fill: see
-	// [Room]. Other topics cannot keep them from being compacted.
+	// [FreeSpace]. Other topics cannot keep them from being compacted.
 	ReservedTopics []string
 	// RetentionTicks is the minimum time between two entries that tell all nodes the time and what they may remove. 0 means
 	// 100.

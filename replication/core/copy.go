@@ -29,20 +29,20 @@ const maxCopyBytes = 4 << 20
 
 // target is what the state has about a node that copies entries until its log ends at a place. Index is 0 if it does not.
 type target struct {
-	storage.Place
+	storage.Position
 	watermark.Transfer
 }
 
 // copier copies the entries of a range of indexes from other members. Only the goroutine that does its step uses writer.
 type copier struct {
 	after  uint64                                                     // entries up to this index were received
-	end    storage.Place                                              // of the range
+	end    storage.Position                                           // of the range
 	size   int64                                                      // at which a segment is finished
 	open   func(*storage.Log, uint64) (*storage.SegmentWriter, error) // begins a segment after this index
 	writer *storage.SegmentWriter                                     // nil: the next answer begins a segment
 	// finished is the index up to which entries are in finished segments.
 	finished uint64
-	upto     storage.Place // the last place that was added
+	upto     storage.Position // the last place that was added
 
 	job     *repairJob // whose segment it replaces; nil in a state transfer
 	members []NodeID   // to ask in turn; this node itself stands for its own log
@@ -86,14 +86,14 @@ func (c *Core) needsCopy(s *snapshot, term uint64) bool {
 	if s.first == s.Offset || term < c.term || s.Index <= c.applied {
 		return false // there are no records before it, or raft ignores it
 	}
-	own, err := c.tail.placeAfter(s.Index)
+	own, err := c.tail.positionAfter(s.Index)
 	return err != nil || own.Term != s.Term // otherwise the log has all entries
 }
 
 // startCopy stops raft, and copies the entries before a leader's snapshot.
 func (c *Core) startCopy(s *snapshot) {
 	c.stopRaft()
-	c.st.commit, c.st.applied, c.st.target = c.applied, c.applied, target{s.Place, watermark.Transfer{LeaderMetRaise: s.metRaise}}
+	c.st.commit, c.st.applied, c.st.target = c.applied, c.applied, target{s.Position, watermark.Transfer{LeaderMetRaise: s.metRaise}}
 	if c.copied.Index == c.applied { // the leader has cleaned more during the last copy, which this one continues
 		c.st.target.SourceRaise = c.copied.SourceRaise
 	}
@@ -105,7 +105,7 @@ func (c *Core) startCopy(s *snapshot) {
 // continueCopy copies the entries up to the target in the state. Entries after the commit index may differ from the ones
 // that were committed, unless they were copied.
 func (c *Core) continueCopy() {
-	from := max(c.log.FirstPlace().Index, min(c.st.commit, c.log.LastPlace().Index))
+	from := max(c.log.FirstPosition().Index, min(c.st.commit, c.log.LastPosition().Index))
 	if from == c.st.target.Index { // the node has stopped after the last step
 		planted.Rare("transfer: restarts after its last write")
 		c.endCopy()
@@ -116,7 +116,7 @@ func (c *Core) continueCopy() {
 		return
 	}
 	c.copier = &copier{
-		after: from, finished: from, end: c.st.target.Place, size: c.cfg.SegmentBytes, members: c.others(),
+		after: from, finished: from, end: c.st.target.Position, size: c.cfg.SegmentBytes, members: c.others(),
 		open: func(log *storage.Log, after uint64) (*storage.SegmentWriter, error) {
 			if err := log.TruncateSuffix(after); err != nil {
 				return nil, err
@@ -149,7 +149,7 @@ func (c *Core) requestCopy() {
 	p := c.copier
 	p.asked = c.ticks
 	if to := p.member(p.members); to != c.cfg.Self {
-		c.post(&Message{Kind: KindCopy, To: to, FirstIndex: p.after + 1, LastIndex: p.end.Index})
+		c.post(&Message{Kind: KindStateTransfer, To: to, FirstIndex: p.after + 1, LastIndex: p.end.Index})
 		return
 	}
 	p.next = &Message{From: c.cfg.Self}
@@ -189,7 +189,7 @@ func (c *Core) askNext() {
 	}
 }
 
-// answerCopy answers a KindCopy, unless this node may have older records of a key whose tombstone is gone elsewhere.
+// answerCopy answers a KindStateTransfer, unless this node may have older records of a key whose tombstone is gone elsewhere.
 func (c *Core) answerCopy(m *Message) {
 	answer := &Message{Kind: KindStored, To: m.From, FirstIndex: m.FirstIndex, LastIndex: m.LastIndex}
 	has := c.raft != nil && m.FirstIndex <= min(c.visible, m.LastIndex)
@@ -200,7 +200,7 @@ func (c *Core) answerCopy(m *Message) {
 	c.post(answer)
 }
 
-// takeStored processes an answer to a KindCopy.
+// takeStored processes an answer to a KindStateTransfer.
 func (c *Core) takeStored(m *Message) {
 	p := c.copier
 	if p == nil || p.next != nil || m.FirstIndex != p.after+1 || m.LastIndex != p.end.Index {
@@ -282,7 +282,7 @@ func (c *Core) restartCopy(from *Message) {
 	t := &c.st.target
 	if from.Origin.Index > t.Index { // everything up to the target has expired since, so a new snapshot is needed
 		c.st.target = target{}
-		if err := c.startIncomplete(min(c.st.commit, c.log.LastPlace().Index)); err != nil {
+		if err := c.startIncomplete(min(c.st.commit, c.log.LastPosition().Index)); err != nil {
 			c.fail(err)
 		}
 		return
@@ -375,6 +375,6 @@ func (p *copier) write(log *storage.Log, s *storage.Stored) (err error) {
 func (p *copier) discard() {
 	if p.writer != nil {
 		p.writer.Discard()
-		p.writer, p.upto = nil, storage.Place{}
+		p.writer, p.upto = nil, storage.Position{}
 	}
 }

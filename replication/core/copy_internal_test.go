@@ -49,20 +49,20 @@ func TestCopyOfManyOffsets(t *testing.T) {
 	require.NoError(t, err)
 	defer lease.Release()
 
-	answers := []storage.Stored{first}
+	responses := []storage.Stored{first}
 	nothing := storage.RawEntries{Format: storage.FormatCleaned}
 	for i := range uint64(6) { // 2^31 offsets each
-		end := storage.Place{Index: 100 * (i + 1), Term: 1, Offset: (i + 1) << 31, Chain: i}
-		answers = append(answers, storage.Stored{RawEntries: nothing, Through: end.Index, Upto: end})
+		end := storage.Position{Index: 100 * (i + 1), Term: 1, Offset: (i + 1) << 31, ChainHash: i}
+		responses = append(responses, storage.Stored{RawEntries: nothing, Through: end.Index, Upto: end})
 	}
 	p := &copier{
-		end: answers[6].Upto, size: 64 << 20,
+		end: responses[6].Upto, size: 64 << 20,
 		open: func(log *storage.Log, _ uint64) (*storage.SegmentWriter, error) { return log.Extend() },
 	}
-	for i := range answers {
-		require.NoError(t, p.write(to, &answers[i]))
+	for i := range responses {
+		require.NoError(t, p.write(to, &responses[i]))
 	}
-	require.Equal(t, p.end, to.LastPlace())
+	require.Equal(t, p.end, to.LastPosition())
 	require.Len(t, to.Sealed(), 2)
 }
 

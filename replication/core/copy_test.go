@@ -109,8 +109,8 @@ func (h *history) removeTombstones() {
 func (h *history) leaveBehind(clean func()) {
 	h.t.Helper()
 	h.away.isolate()
-	had := h.away.log.LastPlace().Index
-	h.until(func() bool { return h.led.log.FirstPlace().Index > had }, clean)
+	had := h.away.log.LastPosition().Index
+	h.until(func() bool { return h.led.log.FirstPosition().Index > had }, clean)
 	clear(h.cut)
 }
 
@@ -155,11 +155,11 @@ func (n *testNode) records() (all []string) {
 func (h *history) requireSame() {
 	h.t.Helper()
 	require.Equal(h.t, core.RoleFollower, h.away.core.Status().Role)
-	require.Equal(h.t, h.led.log.LastPlace(), h.away.log.LastPlace())
+	require.Equal(h.t, h.led.log.LastPosition(), h.away.log.LastPosition())
 	require.Equal(h.t, h.led.log.EndOffset(), h.away.log.EndOffset())
 }
 
-// holdCopies keeps answers to KindCopy from being delivered.
+// holdCopies keeps answers to KindStateTransfer from being delivered.
 func (h *history) holdCopies() {
 	h.intercept = func(m *core.Message) bool { return m.Kind == core.KindStored }
 }
@@ -197,13 +197,13 @@ func TestInterruptedCopy(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			h := startHistory(t)
 			h.fill(20)
-			had := h.away.log.LastPlace().Index
+			had := h.away.log.LastPosition().Index
 			h.away.crash()
 			h.fill(150)
 			for _, n := range h.others {
 				n.rewrite(h.limits().Clean * 2 / 3)
 			}
-			target := h.led.log.FirstPlace().Index
+			target := h.led.log.FirstPosition().Index
 			require.Greater(t, target, had)
 			h.holdCopies()
 			h.away.boot()
@@ -232,7 +232,7 @@ func TestUncommittedEntriesStayHidden(t *testing.T) {
 	for range 5 {
 		h.away.do(to(1))
 	}
-	require.Equal(t, committed+5, h.away.log.LastPlace().Offset)
+	require.Equal(t, committed+5, h.away.log.LastPosition().Offset)
 	h.tick(nil, 60)
 	h.led = h.leader()
 	require.NotSame(t, h.away, h.led)
@@ -327,7 +327,7 @@ func TestCopyWaitsForCompaction(t *testing.T) {
 	n.disk = vfs.NewMem()
 	n.boot()
 	h.tick(nil, 50)
-	require.Less(t, n.log.LastPlace().Index, h.kept)
+	require.Less(t, n.log.LastPosition().Index, h.kept)
 	h.away.clean()
 	h.tick(nil, 50)
 	require.Contains(t, n.records(), "kept:1")

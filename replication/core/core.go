@@ -41,24 +41,24 @@ type Core struct {
 	knownCommit knownCommit
 	dispute     *dispute // nil: none
 
-	appends      appends
-	barriers     barriers
-	catalog      *catalog.Catalog
-	changes      changes
-	checkpoint   checkpoint
-	retention    retention
-	watermarks   watermark.Node
-	copier       *copier     // nil: no entries are being copied
-	copied       target      // of the last finished copy
-	rows         []batch.Row // reused by encode
-	lostEnds     error       // why a solo node refuses appends: see skipDamage
-	founding     founding
-	membership   membership
-	strangers    []NodeID // nodes outside of the list that have written to this one
-	nodesChanged bool     // Output.Nodes has changed
-	grow         *growth  // nil: none
-	repairs      repairs
-	claims       claims
+	appends           appends
+	readIndexRequests readIndexRequests
+	catalog           *catalog.Catalog
+	changes           changes
+	checkpoint        checkpoint
+	retention         retention
+	watermarks        watermark.Node
+	copier            *copier     // nil: no entries are being copied
+	copied            target      // of the last finished copy
+	rows              []batch.Row // reused by encode
+	lostEnds          error       // why a solo node refuses appends: see skipDamage
+	bootstrap         bootstrap
+	membership        membership
+	strangers         []NodeID // nodes outside of the list that have written to this one
+	nodesChanged      bool     // Output.Nodes has changed
+	grow              *growth  // nil: none
+	repairs           repairs
+	claims            claims
 
 	out Output
 }
@@ -103,8 +103,8 @@ type Output struct {
 	// ClaimsChanged says that the log has a new claim of the bucket, or that a follower has reported one, so tiering may have work.
 	ClaimsChanged bool
 	// Appends and Barriers are complete; they contain their results.
-	Appends  []*Append
-	Barriers []*Barrier
+	Appends           []*Append
+	ReadIndexRequests []*ReadIndex
 	// Nodes are all nodes with which this one may exchange messages, sorted by ID: those of [Core.Nodes], and others that
 	// have written to this node, without addresses. It is nil if they are the same as before.
 	Nodes []Node
@@ -125,14 +125,14 @@ func New(cfg Config) (*Core, error) {
 		return nil, fmt.Errorf("%w: it belongs to node %d, not to node %d", ErrState, st.self.Node(), cfg.Self)
 	}
 	topics := catalog.New(cfg.MaxPartitions, cfg.Defaults)
-	topics.KeepRoomFor(cfg.ReservedTopics)
+	topics.ReserveSpaceFor(cfg.ReservedTopics)
 	topics.SetDurable(st.watermarks)
 	topics.SetCluster(st.cluster)
 	c := &Core{
 		cfg: cfg, log: cfg.Log, st: st, nonce: cfg.Rand.Uint64(), catalog: topics, watermarks: watermark.NewNode(st.watermarks),
 		tail: tail{log: cfg.Log, catalog: topics}, membership: membership{peers: map[PeerID]*peer{}},
 		retention: retention{clock: clock{now: cfg.Now}},
-		founding:  founding{contacts: map[NodeID]*contact{}, promised: map[NodeID]bool{}},
+		bootstrap: bootstrap{contacts: map[NodeID]*contact{}, promised: map[NodeID]bool{}},
 	}
 	if c.st.self == 0 {
 		c.st.self = newPeerID(cfg.Self, cfg.Rand.Uint64())
@@ -178,7 +178,7 @@ func (c *Core) fail(err error) {
 // completeAll completes all appends and barriers with err. It rejects appends that were not proposed.
 func (c *Core) completeAll(err error) {
 	c.appends.completeAll(c.leader, err)
-	c.barriers.completeAll(err)
+	c.readIndexRequests.completeAll(err)
 	c.forgetReserved()
 }
 
@@ -218,8 +218,8 @@ func (c *Core) Ready() Output {
 	if c.nodesChanged {
 		out.Nodes, c.nodesChanged = c.known(), false
 	}
-	out.Appends, out.Barriers = c.appends.done, c.barriers.done
-	c.out, c.appends.done, c.barriers.done = Output{}, nil, nil
+	out.Appends, out.ReadIndexRequests = c.appends.done, c.readIndexRequests.done
+	c.out, c.appends.done, c.readIndexRequests.done = Output{}, nil, nil
 	return out
 }
 
@@ -293,12 +293,12 @@ func (c *Core) Step(m *Message) error {
 		c.answerFetch(m)
 	case KindEntries:
 		return c.takeEntries(m)
-	case KindCopy:
+	case KindStateTransfer:
 		c.answerCopy(m)
 	case KindStored:
 		c.takeStored(m)
 	default:
-		c.stepFounding(m)
+		c.stepBootstrap(m)
 	}
 	return nil
 }
@@ -316,7 +316,7 @@ func (c *Core) Tick() {
 	}
 	c.ticks++
 	c.tail.tick(int(c.slowStepTicks()))
-	c.tickBarriers()
+	c.tickReadIndexRequests()
 	c.tickRepair()
 	if c.incomplete {
 		c.requestJoin()
@@ -340,7 +340,7 @@ func (c *Core) Tick() {
 		c.tickCopy()
 	}
 	if c.rn == nil {
-		c.tickFounding()
+		c.tickBootstrap()
 		return
 	}
 	c.tickRaft()

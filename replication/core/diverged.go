@@ -85,8 +85,8 @@ func (c *Core) addHashChain(m *pb.Message) {
 	default:
 		return
 	}
-	if p, err := c.log.PlaceAfter(index); err == nil {
-		m.Index, m.LogTerm, m.Vote = &p.Index, &p.Term, &p.Chain
+	if p, err := c.log.PositionAfter(index); err == nil {
+		m.Index, m.LogTerm, m.Vote = &p.Index, &p.Term, &p.ChainHash
 	}
 }
 
@@ -112,9 +112,9 @@ func (c *Core) disputes(m *pb.Message) bool {
 	if index == 0 {
 		return false
 	}
-	before, err := c.log.PlaceAfter(index - 1)
+	before, err := c.log.PositionAfter(index - 1)
 	if err != nil {
-		before = c.log.FirstPlace()
+		before = c.log.FirstPosition()
 	}
 	c.dispute = &dispute{DivergedError{Cluster: c.st.cluster, Leader: sender, Offset: before.Offset}, c.ticks}
 	c.out.Diverged = &c.dispute.DivergedError
@@ -136,7 +136,7 @@ func (c *Core) contradictedIndex(m *pb.Message) uint64 {
 	if sameTerm && !sameLeader {
 		return committed.Index
 	}
-	theirs := storage.Place{Index: m.GetIndex(), Term: m.GetLogTerm(), Chain: m.GetVote()}
+	theirs := storage.Position{Index: m.GetIndex(), Term: m.GetLogTerm(), ChainHash: m.GetVote()}
 	if m.GetType() == pb.MsgSnap {
 		s, err := parseSnapshot(m.GetSnapshot())
 		if err != nil {
@@ -145,7 +145,7 @@ func (c *Core) contradictedIndex(m *pb.Message) uint64 {
 		if s.Index >= committed.Index && s.Offset < committed.Offset {
 			return committed.Index // the leader has more entries, but fewer records
 		}
-		theirs = s.Place
+		theirs = s.Position
 	}
 	if c.contradicts(theirs, committed) {
 		return min(theirs.Index, committed.Index)
@@ -154,7 +154,7 @@ func (c *Core) contradictedIndex(m *pb.Message) uint64 {
 		if e.GetIndex() > committed.Index {
 			break
 		}
-		if c.contradicts(storage.Place{Index: e.GetIndex(), Term: e.GetTerm()}, committed) || c.hasOtherBody(e) {
+		if c.contradicts(storage.Position{Index: e.GetIndex(), Term: e.GetTerm()}, committed) || c.hasOtherBody(e) {
 			return e.GetIndex()
 		}
 	}
@@ -172,20 +172,20 @@ func (c *Core) hasOtherBody(e *pb.Entry) bool {
 }
 
 // lastCommitted returns the position after the last entry of the log that was committed in term knownCommit.learnedIn or earlier.
-func (c *Core) lastCommitted() (storage.Place, error) {
-	if p, err := c.log.PlaceAfter(c.knownCommit.index); err == nil && p.Term == c.knownCommit.term {
+func (c *Core) lastCommitted() (storage.Position, error) {
+	if p, err := c.log.PositionAfter(c.knownCommit.index); err == nil && p.Term == c.knownCommit.term {
 		return p, nil
 	}
 	// The hint has outlived its entry, for example in a power failure of a node that does not sync.
-	return c.log.PlaceAfter(min(c.knownCommit.index, c.visible))
+	return c.log.PositionAfter(min(c.knownCommit.index, c.visible))
 }
 
 // contradicts reports whether a log with the position theirs, whose Chain is 0 if unknown, has another history than this one.
-func (c *Core) contradicts(theirs, committed storage.Place) bool {
-	own, err := c.log.PlaceAfter(theirs.Index)
+func (c *Core) contradicts(theirs, committed storage.Position) bool {
+	own, err := c.log.PositionAfter(theirs.Index)
 	switch {
 	case err == nil && own.Term == theirs.Term:
-		return theirs.Chain != 0 && theirs.Chain != own.Chain
+		return theirs.ChainHash != 0 && theirs.ChainHash != own.ChainHash
 	case theirs.Index > committed.Index:
 		return theirs.Term < committed.Term // terms never fall within a log
 	case err != nil: // the entry was cleaned, or is damaged

@@ -34,7 +34,7 @@ type rollback struct {
 }
 
 // run returns a cluster that has a leader while node 1 is down, and the end of node 1's log.
-func (r rollback) run(t *testing.T) (*cluster, storage.Place) {
+func (r rollback) run(t *testing.T) (*cluster, storage.Position) {
 	s := startThree(t, func(n *testNode) { n.checkpoint = 500 })
 	one, two, three := s.nodes[0], s.nodes[1], s.nodes[2]
 	require.NoError(t, one.do(values("on all nodes")).Err)
@@ -49,7 +49,7 @@ func (r rollback) run(t *testing.T) (*cluster, storage.Place) {
 	for range 5 {
 		require.NoError(t, s.leader().do(values("the", "only", "copy")).Err)
 	}
-	end := one.log.LastPlace()
+	end := one.log.LastPosition()
 	if r.powerFails {
 		s.tick(nil, 60)
 		one.crash()
@@ -71,8 +71,8 @@ func (r rollback) run(t *testing.T) (*cluster, storage.Place) {
 	}
 	if r.cleans {
 		s.tick(nil, 100)
-		require.NoError(t, two.log.TruncatePrefix(two.log.LastPlace().Index+1))
-		require.Greater(t, two.log.FirstPlace().Index, end.Index)
+		require.NoError(t, two.log.TruncatePrefix(two.log.LastPosition().Index+1))
+		require.Greater(t, two.log.FirstPosition().Index, end.Index)
 	}
 	return s, end
 }
@@ -111,7 +111,7 @@ func TestOnlyCopySurvivesRollback(t *testing.T) {
 			require.NoError(t, s.leader().do(values("the majority continues")).Err)
 
 			one.boot()
-			kept, err := one.log.PlaceAfter(end.Index)
+			kept, err := one.log.PositionAfter(end.Index)
 			require.NoError(t, err)
 			require.Equal(t, end, kept)
 		})
@@ -140,7 +140,7 @@ func TestDeposedLeaderIsNoDivergence(t *testing.T) {
 
 	clear(s.cut)
 	s.tick(nil, 50)
-	require.Equal(t, two.log.LastPlace(), one.log.LastPlace())
+	require.Equal(t, two.log.LastPosition(), one.log.LastPosition())
 	require.Equal(t, []core.Truncation{{From: 0, End: 2}}, one.truncations)
 }
 
@@ -153,8 +153,8 @@ func TestHintThatOutlivesItsEntryIsNoDivergence(t *testing.T) {
 	two.electOnly()
 	one.bootID = "second"
 	one.boot()
-	require.Greater(t, one.log.RecoveredHint()[1], one.log.LastPlace().Index)
+	require.Greater(t, one.log.RecoveredHint()[1], one.log.LastPosition().Index)
 	s.tick(nil, 60)
 	require.Equal(t, core.RoleFollower, one.core.Status().Role)
-	require.Equal(t, two.log.LastPlace(), one.log.LastPlace())
+	require.Equal(t, two.log.LastPosition(), one.log.LastPosition())
 }

@@ -45,7 +45,7 @@ func TestDuplicateOfRemovedBatch(t *testing.T) {
 		s.settle()
 	}
 	s.tick(nil, 5)
-	require.NoError(t, n.log.TruncatePrefix(n.log.LastPlace().Index+1))
+	require.NoError(t, n.log.TruncatePrefix(n.log.LastPosition().Index+1))
 	require.Greater(t, n.log.FirstOffset(), a.Batches[0].First)
 	b := idempotent(t, n.core.Catalog().Producers().ID(p.Index), 0, 100)
 	n.core.Append(b)

@@ -148,9 +148,9 @@ func TestLateReadIndexCounts(t *testing.T) {
 		responses = append(responses, m)
 		return true
 	}
-	follower.core.Barrier(&core.Barrier{})
+	follower.core.ReadIndex(&core.ReadIndex{})
 	s.tick(nil, 15)
 	require.Len(t, responses, 2)
 	require.NoError(t, follower.core.Step(responses[0]))
-	require.Len(t, follower.core.Ready().Barriers, 1)
+	require.Len(t, follower.core.Ready().ReadIndexRequests, 1)
 }

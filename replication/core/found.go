@@ -27,8 +27,8 @@ type contact struct {
 	at   uint64 // tick
 }
 
-// founding is what a node that is not a member knows about the other nodes.
-type founding struct {
+// bootstrap is what a node that is not a member knows about the other nodes.
+type bootstrap struct {
 	contacts map[NodeID]*contact
 	promised map[NodeID]bool // nodes that have promised this node to be founders
 }
@@ -38,10 +38,12 @@ const helloTicks = 2
 
 // origin returns the place where the log of a cluster begins. Entry 1 does not exist; it stands for the founders. So
 // raft sends a new node a snapshot, which has the first voters, before any entries.
-func origin(cluster uint64) storage.Place { return storage.Place{Index: 1, Term: 1, Chain: cluster} }
+func origin(cluster uint64) storage.Position {
+	return storage.Position{Index: 1, Term: 1, ChainHash: cluster}
+}
 
-// tickFounding says hello to all nodes, and founds the cluster when all have answered.
-func (c *Core) tickFounding() {
+// tickBootstrap says hello to all nodes, and founds the cluster when all have answered.
+func (c *Core) tickBootstrap() {
 	if c.st.phase >= phaseActive || len(c.tail.writes) > 0 || c.ticks%helloTicks != 0 {
 		return
 	}
@@ -56,12 +58,12 @@ func (c *Core) tickFounding() {
 // founds reports whether this node asks the others to found a cluster.
 func (c *Core) founds() bool { return c.cfg.Self == c.cfg.Nodes[0].ID && !c.cfg.Join }
 
-// founders returns the other nodes that must found the cluster.
-func (c *Core) founders() []NodeID { return c.otherIDs(c.cfg.Nodes) }
+// initialVoters returns the other nodes that must found the cluster.
+func (c *Core) initialVoters() []NodeID { return c.otherIDs(c.cfg.Nodes) }
 
 // sendHello sends a KindHello or a KindWelcome.
 func (c *Core) sendHello(n NodeID, kind Kind, nonce uint64) {
-	c.post(&Message{Kind: kind, To: n, Phase: byte(c.st.phase), Founders: c.st.founders, Nonce: nonce, list: c.st.list})
+	c.post(&Message{Kind: kind, To: n, Phase: byte(c.st.phase), InitialVoters: c.st.initialVoters, Nonce: nonce, list: c.st.list})
 }
 
 // answersRecentHello reports whether m is a welcome to one of the last hellos of this node. An older welcome may come
@@ -72,8 +74,8 @@ func (c *Core) answersRecentHello(m *Message) bool {
 
 // missing returns the nodes that this node has not heard from recently. A node is silent while it saves its promise.
 func (c *Core) missing() (missing []NodeID) {
-	for _, n := range c.founders() {
-		if m := c.founding.contacts[n]; m == nil || c.ticks-m.at > c.slowStepTicks() {
+	for _, n := range c.initialVoters() {
+		if m := c.bootstrap.contacts[n]; m == nil || c.ticks-m.at > c.slowStepTicks() {
 			missing = append(missing, n)
 		}
 	}
@@ -82,34 +84,34 @@ func (c *Core) missing() (missing []NodeID) {
 
 // requestPromises asks the other nodes to be founders, after this node has stored its own promise.
 func (c *Core) requestPromises() {
-	founders := []PeerID{c.st.self}
-	for _, n := range c.founders() {
-		founders = append(founders, c.founding.contacts[n].peer)
+	initialVoters := []PeerID{c.st.self}
+	for _, n := range c.initialVoters() {
+		initialVoters = append(initialVoters, c.bootstrap.contacts[n].peer)
 	}
-	if c.st.phase != phasePromised || !slices.Equal(c.st.founders, founders) {
-		c.promise(c.cfg.Rand.Uint64()|1, founders, nil)
-		c.founding.promised = map[NodeID]bool{}
+	if c.st.phase != phasePromised || !slices.Equal(c.st.initialVoters, initialVoters) {
+		c.promise(c.cfg.Rand.Uint64()|1, initialVoters, nil)
+		c.bootstrap.promised = map[NodeID]bool{}
 		return // the next call asks the others
 	}
-	for _, n := range c.founders() {
-		if !c.founding.promised[n] {
-			c.post(&Message{Kind: KindPromise, To: n, Founders: founders})
+	for _, n := range c.initialVoters() {
+		if !c.bootstrap.promised[n] {
+			c.post(&Message{Kind: KindPromise, To: n, InitialVoters: initialVoters})
 		}
 	}
 	c.foundIfPromised()
 }
 
 // promise stores the promise to be a founder, and then calls then.
-func (c *Core) promise(cluster uint64, founders []PeerID, then func()) {
-	c.st.phase, c.st.cluster, c.st.founders = phasePromised, cluster, founders
+func (c *Core) promise(cluster uint64, initialVoters []PeerID, then func()) {
+	c.st.phase, c.st.cluster, c.st.initialVoters = phasePromised, cluster, initialVoters
 	c.catalog.SetCluster(cluster)
 	c.saveState(then)
 }
 
 // foundIfPromised makes this node a member when all others have promised.
 func (c *Core) foundIfPromised() {
-	for _, n := range c.founders() {
-		if !c.founding.promised[n] {
+	for _, n := range c.initialVoters() {
+		if !c.bootstrap.promised[n] {
 			return
 		}
 	}
@@ -120,7 +122,7 @@ func (c *Core) foundIfPromised() {
 func (c *Core) found() {
 	var voters []uint64
 	c.st.list = nodeList{}
-	for _, p := range c.st.founders {
+	for _, p := range c.st.initialVoters {
 		voters = append(voters, uint64(p))
 		n, _ := (&nodeList{nodes: c.cfg.Nodes}).get(p.Node())
 		c.st.list = c.st.list.with(Node{p.Node(), n.Address})
@@ -142,8 +144,8 @@ func (c *Core) found() {
 	c.issueWithState(w, c.st.commit)
 }
 
-// stepFounding processes the messages by which a cluster is founded.
-func (c *Core) stepFounding(m *Message) {
+// stepBootstrap processes the messages by which a cluster is founded.
+func (c *Core) stepBootstrap(m *Message) {
 	if c.st.phase >= phaseActive {
 		if m.Kind == KindHello && (len(c.tail.writes) == 0 || c.rn != nil) {
 			c.sendHello(m.From, KindWelcome, m.Nonce)
@@ -162,18 +164,18 @@ func (c *Core) stepFounding(m *Message) {
 		if m.Kind == KindHello {
 			c.sendHello(m.From, KindWelcome, m.Nonce)
 		}
-		c.founding.contacts[m.From] = &contact{m.Peer, c.ticks}
+		c.bootstrap.contacts[m.From] = &contact{m.Peer, c.ticks}
 		// A founder that has become a member sends a welcome to the other founders, even without a hello from them.
 		if own := c.st.phase == phasePromised && m.Cluster == c.st.cluster; phase(m.Phase) == phaseActive && (own || c.answersRecentHello(m)) && m.list.mayJoin(c.cfg.Self) {
 			c.joinCluster(m)
 		}
 	case KindPromise:
-		if slices.Contains(m.Founders, c.st.self) && m.Cluster != 0 && !c.founds() && !c.cfg.Join && c.mayBootstrap() {
+		if slices.Contains(m.InitialVoters, c.st.self) && m.Cluster != 0 && !c.founds() && !c.cfg.Join && c.mayBootstrap() {
 			c.answerPromise(m)
 		}
 	case KindPromised:
-		if c.founds() && c.st.phase == phasePromised && m.Cluster == c.st.cluster && slices.Equal(m.Founders, c.st.founders) {
-			c.founding.promised[m.From] = true
+		if c.founds() && c.st.phase == phasePromised && m.Cluster == c.st.cluster && slices.Equal(m.InitialVoters, c.st.initialVoters) {
+			c.bootstrap.promised[m.From] = true
 			c.foundIfPromised()
 		}
 	}
@@ -182,21 +184,21 @@ func (c *Core) stepFounding(m *Message) {
 // answerPromise stores the requested promise, and confirms it when it is durable.
 func (c *Core) answerPromise(m *Message) {
 	promised := func() {
-		c.post(&Message{Kind: KindPromised, To: m.From, Founders: m.Founders})
+		c.post(&Message{Kind: KindPromised, To: m.From, InitialVoters: m.InitialVoters})
 	}
-	if c.st.phase == phasePromised && c.st.cluster == m.Cluster && slices.Equal(c.st.founders, m.Founders) {
+	if c.st.phase == phasePromised && c.st.cluster == m.Cluster && slices.Equal(c.st.initialVoters, m.InitialVoters) {
 		promised()
 		return
 	}
-	c.promise(m.Cluster, m.Founders, promised)
+	c.promise(m.Cluster, m.InitialVoters, promised)
 }
 
 // joinCluster makes the node a member of an existing cluster: as a founder if it has promised, otherwise in a new
 // incarnation.
 func (c *Core) joinCluster(m *Message) {
-	c.st.cluster, c.st.founders = m.Cluster, m.Founders
+	c.st.cluster, c.st.initialVoters = m.Cluster, m.InitialVoters
 	c.catalog.SetCluster(m.Cluster)
-	if c.st.phase == phasePromised && slices.Contains(m.Founders, c.st.self) {
+	if c.st.phase == phasePromised && slices.Contains(m.InitialVoters, c.st.self) {
 		c.found()
 		return
 	}
@@ -204,7 +206,7 @@ func (c *Core) joinCluster(m *Message) {
 		c.learnList(m.list)
 	}
 	if planted.Bug("vote while blank") {
-		for _, p := range m.Founders {
+		for _, p := range m.InitialVoters {
 			if p.Node() == c.cfg.Self {
 				c.st.self = p
 			}
@@ -218,14 +220,14 @@ func (c *Core) joinCluster(m *Message) {
 // foundSolo founds a cluster of one node.
 // The node's id is durable before nameVoter uses it, so that a second attempt after a crash uses the same id.
 func (c *Core) foundSolo() error {
-	if err := c.checkControls(c.log.FirstPlace().Index+1, 0); err != nil {
+	if err := c.checkControls(c.log.FirstPosition().Index+1, 0); err != nil {
 		return err
 	}
-	if c.st.phase < phasePromised && c.log.LastPlace().Index > 0 {
+	if c.st.phase < phasePromised && c.log.LastPosition().Index > 0 {
 		return fmt.Errorf("%w: %w", storage.ErrCorrupt, ErrStateLost)
 	}
-	c.makeVisible(c.log.LastPlace().Index)
-	if c.st.phase == phasePromised && slices.Equal(c.st.founders, []PeerID{c.st.self}) {
+	c.makeVisible(c.log.LastPosition().Index)
+	if c.st.phase == phasePromised && slices.Equal(c.st.initialVoters, []PeerID{c.st.self}) {
 		c.nameVoter()
 	} else {
 		c.promise(c.cfg.Rand.Uint64()|1, []PeerID{c.st.self}, c.nameVoter)
@@ -243,10 +245,10 @@ func (c *Core) nameVoter() {
 		c.fail(fmt.Errorf("name the only voter: %w", err))
 		return
 	}
-	last := c.log.LastPlace()
+	last := c.log.LastPosition()
 	e := storage.NewEntry(last.Index+1, last.Term+1, storage.KindControl, append([]byte{controlConfV2}, data...))
 	c.st.phase, c.st.term, c.st.commit, c.st.applied, c.st.list = phaseActive, e.Term, e.Index, e.Index, nodeList{nodes: c.cfg.Nodes}
-	c.st.confs = []confAt{{c.log.FirstPlace().Index, pb.EnsureConfState(&pb.ConfState{Voters: []uint64{uint64(c.st.self)}})}}
+	c.st.confs = []confAt{{c.log.FirstPosition().Index, pb.EnsureConfState(&pb.ConfState{Voters: []uint64{uint64(c.st.self)}})}}
 	c.issueWithState(&Write{entries: []storage.Entry{e}, then: c.startOrFail}, e.Index)
 }
 
@@ -264,7 +266,7 @@ func (c *Core) adoptLogTerm(term uint64) error {
 // checkControls returns an error if the log has a control entry of another program, from index first on and in a higher
 // term than after: other nodes would take it for a change of membership. It skips damaged segments.
 func (c *Core) checkControls(first, after uint64) error {
-	for _, start := range append(c.log.Starts(), c.log.LastPlace()) {
+	for _, start := range append(c.log.Starts(), c.log.LastPosition()) {
 		for first <= start.Index {
 			headers, err := c.log.ReadHeaders(nil, first, start.Index, maxFetchBytes)
 			if err != nil {

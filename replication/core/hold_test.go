@@ -42,7 +42,7 @@ func stallUpload(t *testing.T, static bool) *stalledUpload {
 	h.fill(100)
 	for _, n := range h.others {
 		n.rewrite(h.limits().Clean)
-		require.Equal(t, h.uploaded, n.log.FirstPlace().Index)
+		require.Equal(t, h.uploaded, n.log.FirstPosition().Index)
 	}
 	return h
 }
@@ -54,7 +54,7 @@ func TestRepairWaitsForUpload(t *testing.T) {
 	h.away.corrupt(h.uploaded-1, false)
 	h.scrub(h.away)
 	h.tick(nil, 200)
-	require.LessOrEqual(t, h.away.log.FirstPlace().Index, h.uploaded, "entries were cleaned before their upload")
+	require.LessOrEqual(t, h.away.log.FirstPosition().Index, h.uploaded, "entries were cleaned before their upload")
 
 	h.uploaded = math.MaxUint64
 	h.tick(nil, 20)
@@ -102,7 +102,7 @@ func TestStaticLeaderWaitsOnlyIfItCanUpload(t *testing.T) {
 	h.led.corrupt(h.uploaded, false)
 	h.scrub(h.led)
 	h.tick(nil, 200)
-	require.LessOrEqual(t, h.led.log.FirstPlace().Index, h.uploaded, "entries were cleaned before their upload")
+	require.LessOrEqual(t, h.led.log.FirstPosition().Index, h.uploaded, "entries were cleaned before their upload")
 
 	h.led.corrupt(h.uploaded+1, false)
 	h.scrub(h.led)
@@ -168,7 +168,7 @@ func TestRepairUnderLeaderWithoutBucket(t *testing.T) {
 	h.tick(nil, 100)
 	for _, n := range h.others {
 		n.rewrite(h.limits().Clean)
-		require.Equal(t, index, n.log.FirstPlace().Index)
+		require.Equal(t, index, n.log.FirstPosition().Index)
 	}
 	h.away.corrupt(index, false)
 	for range 3 {

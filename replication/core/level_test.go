@@ -87,7 +87,7 @@ func TestLevelNeedsAllMembers(t *testing.T) {
 func TestLevelIsSavedFirst(t *testing.T) {
 	s := startThree(t)
 	led, follower := s.nodes[0], s.nodes[1]
-	last := led.log.LastPlace()
+	last := led.log.LastPosition()
 	led.held = true
 	a := led.do(core.NewLevel(2))
 	require.Equal(t, last.Index, led.core.Status().Last)
@@ -119,14 +119,14 @@ func TestLevelSurvivesCleaningAndCopies(t *testing.T) {
 	h := startHistory(t, compacted...)
 	a := h.led.do(core.NewLevel(2))
 	require.NoError(t, a.Err)
-	h.until(func() bool { return h.led.log.FirstPlace().Index > a.Index }, func() { h.cleanAll(h.nodes) })
+	h.until(func() bool { return h.led.log.FirstPosition().Index > a.Index }, func() { h.cleanAll(h.nodes) })
 
 	h.away.crash()
 	h.away.disk = vfs.NewMem()
 	h.away.boot()
 	copies := 0
 	h.intercept = func(m *core.Message) bool {
-		if m.Kind == core.KindCopy {
+		if m.Kind == core.KindStateTransfer {
 			copies++
 			require.EqualValues(t, 2, h.away.savedLevel(), "before it has any record")
 		}
@@ -171,7 +171,7 @@ func TestLevelUnknown(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := startThree(t)
 			old := s.nodes[2]
-			last := old.log.LastPlace()
+			last := old.log.LastPosition()
 			var kept *core.Message
 			s.intercept = func(m *core.Message) bool {
 				if m.To == old.id && len(m.Raft.GetEntries()) > 0 {
@@ -189,7 +189,7 @@ func TestLevelUnknown(t *testing.T) {
 			for _, w := range out.Writes {
 				require.Empty(t, w.Entries())
 			}
-			require.Equal(t, last, old.log.LastPlace())
+			require.Equal(t, last, old.log.LastPosition())
 		})
 	}
 }

@@ -52,18 +52,18 @@ func TestCopyFromEarlierLimits(t *testing.T) {
 	h.away.isolate()
 	h.fill(100)
 	h.tick(nil, 20)
-	answers := 0
+	responses := 0
 	h.intercept = func(m *core.Message) bool {
 		n.hideCommit(m)
 		if m.Kind == core.KindStored && m.From == h.led.id {
-			answers++
+			responses++
 		}
-		return m.Kind == core.KindStored && (m.From == n.id || answers > 1)
+		return m.Kind == core.KindStored && (m.From == n.id || responses > 1)
 	}
 	h.until(func() bool { return h.limits().LastRaise > n.core.Catalog().Watermarks().LastRaise }, func() { h.cleanAll(h.others) })
 	clear(h.cut)
 	h.tick(nil, 40)
-	require.Greater(t, answers, 1)
+	require.Greater(t, responses, 1)
 	h.requireFailover()
 }
 
@@ -154,7 +154,7 @@ func TestCopyAfterLostMark(t *testing.T) {
 	n.crash()
 	n.bootID = "two"
 	n.boot()
-	require.Greater(t, moved, n.log.LastPlace().Index+40)
+	require.Greater(t, moved, n.log.LastPosition().Index+40)
 	h.tick(nil, 2)
 	n.grow(2)
 	h.tick(nil, 60)

@@ -360,7 +360,7 @@ func (c *Core) lag(match uint64) (uint64, bool) {
 	if match == 0 || match > c.tail.last.Index {
 		return 0, false
 	}
-	place, err := c.tail.placeAfter(match)
+	place, err := c.tail.positionAfter(match)
 	if err != nil {
 		return 0, false // retention has removed the entry
 	}

@@ -39,8 +39,8 @@ const (
 	KindFetch
 	// KindEntries answers with some of these entries, beginning with the first.
 	KindEntries
-	// KindCopy asks for the records that remain of a range of entries that members have cleaned.
-	KindCopy
+	// KindStateTransfer asks for the records that remain of a range of entries that members have cleaned.
+	KindStateTransfer
 	// KindStored answers with some of it, beginning with the first, or with nothing if the sender cannot help.
 	KindStored
 	// KindCommitted announces that a change of membership is committed. Only nodes without a leader send it.
@@ -63,25 +63,25 @@ type Message struct {
 
 	// Phase is the phase in the sender's state, which FORMAT.md describes (KindHello, KindWelcome).
 	Phase byte
-	// Founders are the founders of the sender's cluster (KindHello, KindWelcome, KindPromise, KindPromised).
-	Founders []PeerID
+	// InitialVoters are the founders of the sender's cluster (KindHello, KindWelcome, KindPromise, KindPromised).
+	InitialVoters []PeerID
 	// Nonce is chosen for each KindHello, and repeated in the KindWelcome that answers it.
 	Nonce uint64
 	list  nodeList // of the sender (KindHello, KindWelcome)
 	// Report describes the sender (KindReport).
 	Report Report
-	// FirstIndex and LastIndex are the range of entries that was requested (KindFetch, KindEntries, KindCopy, KindStored).
+	// FirstIndex and LastIndex are the range of entries that was requested (KindFetch, KindEntries, KindStateTransfer, KindStored).
 	// An answer without entries may have a higher FirstIndex: the sender has cleaned the first requested entry, and a
 	// checkpoint begins at FirstIndex or later (KindEntries).
 	FirstIndex, LastIndex uint64
 	// Stored has the entries, or is nil if the sender cannot help. The sender's log begins at Origin (KindStored).
 	Stored *storage.Stored
-	Origin storage.Place
+	Origin storage.Position
 	Source watermark.Source
 	// Entries begin at FirstIndex (KindEntries).
 	Entries []*pb.Entry
 	// Committed is the position after an entry that was committed in Term or earlier (KindCommitted).
-	Committed storage.Place
+	Committed storage.Position
 	Term      uint64
 
 	unsent

@@ -122,11 +122,11 @@ func (r *raftLog) Entries(lo, hi, maxSize uint64) ([]*pb.Entry, error) {
 // Term implements raft.Storage.
 func (r *raftLog) Term(i uint64) (uint64, error) {
 	if planted.Bug("boundary term lost") {
-		if i == r.log.FirstPlace().Index && i > 1 {
+		if i == r.log.FirstPosition().Index && i > 1 {
 			return 0, raft.ErrCompacted
 		}
 	}
-	p, err := r.log.PlaceAfter(i)
+	p, err := r.log.PositionAfter(i)
 	if err != nil {
 		return 0, r.readError(i, err)
 	}
@@ -163,21 +163,21 @@ func (r *raftLog) readError(i uint64, err error) error {
 }
 
 // LastIndex implements raft.Storage.
-func (r *raftLog) LastIndex() (uint64, error) { return r.log.LastPlace().Index, nil }
+func (r *raftLog) LastIndex() (uint64, error) { return r.log.LastPosition().Index, nil }
 
 // FirstIndex implements raft.Storage.
-func (r *raftLog) FirstIndex() (uint64, error) { return r.log.FirstPlace().Index + 1, nil }
+func (r *raftLog) FirstIndex() (uint64, error) { return r.log.FirstPosition().Index + 1, nil }
 
 // Snapshot implements raft.Storage. A snapshot has no data of a state machine. It consists of the place where the log
 // begins, the membership at that place, and the current list of nodes. To raft, the log begins after its last cleaned
 // segment. If there are records before that, a node that needs the snapshot copies them first: see copy.go.
 func (r *raftLog) Snapshot() (*pb.Snapshot, error) {
-	p := r.log.FirstPlace()
+	p := r.log.FirstPosition()
 	if p.Index == 0 || len(r.confAt(p.Index).GetVoters()) == 0 {
 		return nil, raft.ErrSnapshotTemporarilyUnavailable // no entries were removed, or boundConfs has dropped the membership
 	}
 	data, current := []byte{byte(r.st.level)}, r.watermarks.Current()
-	for _, v := range []uint64{p.Offset, p.Chain, r.log.FirstOffset(), current.MetRaise, current.Tiered} {
+	for _, v := range []uint64{p.Offset, p.ChainHash, r.log.FirstOffset(), current.MetRaise, current.Tiered} {
 		data = binary.LittleEndian.AppendUint64(data, v)
 	}
 	return &pb.Snapshot{
@@ -190,13 +190,13 @@ func (r *raftLog) Snapshot() (*pb.Snapshot, error) {
 
 // snapshot is a decoded snapshot of raft.
 type snapshot struct {
-	storage.Place               // at which it restarts a log
-	conf          *pb.ConfState // the membership there
-	first         uint64        // offset of the first record that the sender still has
-	level         catalog.Level // this field and the later ones are from the sender's state
-	metRaise      uint64
-	tiered        uint64
-	list          nodeList // empty if it is invalid
+	storage.Position               // at which it restarts a log
+	conf             *pb.ConfState // the membership there
+	first            uint64        // offset of the first record that the sender still has
+	level            catalog.Level // this field and the later ones are from the sender's state
+	metRaise         uint64
+	tiered           uint64
+	list             nodeList // empty if it is invalid
 }
 
 // parseSnapshot decodes a snapshot. The level is valid even after an error, because other levels may have other fields.
@@ -204,12 +204,12 @@ func parseSnapshot(from *pb.Snapshot) (s snapshot, err error) {
 	meta, r := from.GetMetadata(), field.NewReader(from.GetData())
 	s.Index, s.Term, s.conf = meta.GetIndex(), meta.GetTerm(), meta.GetConfState()
 	s.level = catalog.Level(r.Byte())
-	s.Offset, s.Chain, s.first, s.metRaise, s.tiered = r.Uint64(), r.Uint64(), r.Uint64(), r.Uint64(), r.Uint64()
+	s.Offset, s.ChainHash, s.first, s.metRaise, s.tiered = r.Uint64(), r.Uint64(), r.Uint64(), r.Uint64(), r.Uint64()
 	if r.Failed() {
 		return s, fmt.Errorf("snapshot of %d bytes: %w", len(from.GetData()), ErrMessage)
 	}
 	if planted.Bug("chain lost at install") {
-		s.Chain = 0
+		s.ChainHash = 0
 	}
 	if !planted.Bug("list lost at snapshot") {
 		s.list = readIndexedList(&r)

@@ -21,7 +21,7 @@ func (c *Core) processReady() {
 		c.updateLeadership()
 		var votes []*pb.Message
 		for _, s := range rd.ReadStates {
-			c.barriers.setIndex(s)
+			c.readIndexRequests.setIndex(s)
 		}
 		for _, m := range rd.Messages {
 			switch m.GetTo() {
@@ -46,7 +46,7 @@ func (c *Core) processReady() {
 	if c.err == nil && c.rn != nil {
 		c.acknowledge()
 		c.resolveInDoubt()
-		c.barriers.completeVisible(min(c.visible, c.catalog.Next()-1), c.log.EndOffset())
+		c.readIndexRequests.completeVisible(min(c.visible, c.catalog.Next()-1), c.log.EndOffset())
 	}
 }
 
@@ -79,7 +79,7 @@ func (c *Core) updateLeadership() {
 			wait = c.slowStepTicks()
 		}
 		c.appends.loseLeadership(c.ticks+wait, c.leader)
-		c.barriers.completeAll(ErrQuorumFailed)
+		c.readIndexRequests.completeAll(ErrQuorumFailed)
 		c.forgetReserved()
 	}
 	c.role, c.term = role, term
@@ -109,7 +109,7 @@ func (c *Core) write(m *pb.Message) {
 			return
 		}
 		c.restore(&s)
-		w.reset = &s.Place
+		w.reset = &s.Position
 		w.then = func() { c.visible = max(c.visible, s.Index) } // Reset has made it visible
 		c.issueWithState(w, s.Index)
 		w, mustSave = &Write{}, false
@@ -166,7 +166,7 @@ func (c *Core) beforeChange(w *Write, index uint64) *Write {
 
 // restore resets the core to a snapshot. The log follows when the Reset write is done.
 func (c *Core) restore(s *snapshot) {
-	c.tail.reset(s.Place)
+	c.tail.reset(s.Position)
 	c.raft.clearRecent()
 	c.raft.confs, c.raft.applied, c.membership.formerVoters = []confAt{{s.Index, s.conf}}, s.Index, 1
 	c.st.commit = max(c.st.commit, s.Index)
@@ -176,7 +176,7 @@ func (c *Core) restore(s *snapshot) {
 // learnSnapshot empties the catalog, and takes the phase, the list of nodes, the format level and the watermark Tiered from a snapshot. The
 // caller saves the state.
 func (c *Core) learnSnapshot(s *snapshot) {
-	c.resetCatalog(s.Place)
+	c.resetCatalog(s.Position)
 	c.updatePhase(s.conf)
 	c.learnList(s.list)
 	c.st.level = max(c.st.level, s.level)
@@ -315,7 +315,7 @@ func (c *Core) apply(m *pb.Message) {
 	c.applied = c.raft.applied
 	c.makeVisible(c.applied)
 	if planted.Bug("serve above commit") {
-		c.makeVisible(min(c.tail.last.Index, c.log.LastPlace().Index))
+		c.makeVisible(min(c.tail.last.Index, c.log.LastPosition().Index))
 	}
 	for _, r := range m.GetResponses() {
 		_ = c.rn.Step(r)

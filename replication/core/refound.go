@@ -63,24 +63,24 @@ func (f *Former) Outdated(c *catalog.Reader) bool {
 	return f.Peer != 0 && c.Watermarks().Outdated(f.state.watermarks.Purged)
 }
 
-// Refound makes a log that of a new cluster. Its only member is a new incarnation of the former node, or of node 1. The log
+// Rebootstrap makes a log that of a new cluster. Its only member is a new incarnation of the former node, or of node 1. The log
 // must be open with ManualCommit, and end with a cleaned segment, because to raft it begins there. topics is the complete
 // catalog of all entries. Refound appends a checkpoint of it, in which producer ids skip a range, and sets the log's
 // state. So the two logs share no history that raft, a producer or a consumer could confuse.
 //
 // After an error, the log must not be used.
-func Refound(log *storage.Log, f *Former, topics *catalog.Catalog, rng *rand.Rand, now time.Time) (Identity, error) {
-	last := log.LastPlace()
-	if log.FirstPlace() != last || topics.Next() != last.Index+1 || !topics.Reader().Complete() {
+func Rebootstrap(log *storage.Log, f *Former, topics *catalog.Catalog, rng *rand.Rand, now time.Time) (Identity, error) {
+	last := log.LastPosition()
+	if log.FirstPosition() != last || topics.Next() != last.Index+1 || !topics.Reader().Complete() {
 		return Identity{}, fmt.Errorf("found a new cluster after entry %d: the log has uncleaned entries from %d on, and its catalog ends before entry %d (complete: %t)",
-			last.Index, log.FirstPlace().Index+1, topics.Next(), topics.Reader().Complete())
+			last.Index, log.FirstPosition().Index+1, topics.Next(), topics.Reader().Complete())
 	}
 	topics.SetCluster(f.Cluster)
 	if f.Peer != 0 && !f.Alone && !f.Backup {
 		topics.Unrecord(max(f.Committed, f.Tiered))
 	}
 	if !planted.Bug("same producer ids") {
-		topics.Refound(rng.Uint32(), f.Level)
+		topics.Rebootstrap(rng.Uint32(), f.Level)
 	}
 	term, end := firstTerm(max(f.state.term, last.Term), now), last.Index
 	for first, done := true, false; !done; first = false {

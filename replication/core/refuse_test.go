@@ -97,7 +97,7 @@ func TestFullDiskRefusesBatchesOneByOne(t *testing.T) {
 	led := s.nodes[0]
 	led.create("a", reservedTopic)
 	for _, n := range s.nodes {
-		n.core.SetRoom(core.RoomForReserved)
+		n.core.SetFreeSpace(core.SpaceForReserved)
 	}
 	s.settle()
 	a := to(1, 2, 1, 2)

@@ -63,8 +63,8 @@ func TestStateTransferIgnoresUncommittedTail(t *testing.T) {
 	for _, n := range h.others {
 		n.rewrite(h.limits().Clean)
 	}
-	target := h.led.log.FirstPlace().Index
-	require.Greater(t, h.away.log.LastPlace().Index, target)
+	target := h.led.log.FirstPosition().Index
+	require.Greater(t, h.away.log.LastPosition().Index, target)
 
 	h.holdCopies()
 	clear(h.cut)
@@ -94,7 +94,7 @@ func TestStateTransferAvoidsMemberThatBeginsAfterTarget(t *testing.T) {
 		h.led.rewrite(h.limits().Clean / 2)
 		follower := h.others[1-leader]
 		require.NoError(t, follower.log.TruncatePrefix(h.limits().Clean+1))
-		require.Greater(t, follower.log.Origin().Index, h.led.log.FirstPlace().Index)
+		require.Greater(t, follower.log.Origin().Index, h.led.log.FirstPosition().Index)
 
 		h.away.crash()
 		h.away.disk = vfs.NewMem()

@@ -309,7 +309,7 @@ func (c *Core) answerFetch(m *Message) {
 		answer.Entries, _ = c.raft.Entries(m.FirstIndex, last+1, maxFetchBytes)
 		c.reportDamage()
 	}
-	if begin := c.log.FirstPlace().Index + 1; len(answer.Entries) == 0 && c.raft != nil && m.FirstIndex < begin {
+	if begin := c.log.FirstPosition().Index + 1; len(answer.Entries) == 0 && c.raft != nil && m.FirstIndex < begin {
 		answer.FirstIndex = max(begin, c.catalog.Keep())
 	}
 	answer.catchUp = answer.NeedsLoad()

@@ -287,12 +287,12 @@ func TestBarrierWithDamagedEntry(t *testing.T) {
 	led.core.Append(values("third"))
 	s.settle()
 	require.Less(t, n.core.Status().Committed, second.Index)
-	require.Greater(t, n.log.LastPlace().Index, second.Index)
+	require.Greater(t, n.log.LastPosition().Index, second.Index)
 
 	n.corrupt(second.Index, true)
 	s.intercept = nil
 	s.out.Reset()
-	n.core.Barrier(&core.Barrier{})
+	n.core.ReadIndex(&core.ReadIndex{})
 	s.tick(nil, 3)
 	require.Equal(t, fmt.Sprintf("2: barrier: end %d, <nil>\n", second.Batches[0].First+1), s.out.String())
 	require.EqualValues(t, 1, n.core.Status().Repaired)
@@ -307,7 +307,7 @@ func TestBarrierBeforeLeader(t *testing.T) {
 	n.boot()
 	s.tick(nil, 1)
 	require.Zero(t, n.core.Status().Leader)
-	n.core.Barrier(&core.Barrier{})
+	n.core.ReadIndex(&core.ReadIndex{})
 	s.intercept = nil
 	s.out.Reset()
 	s.tick(nil, 3)
@@ -319,7 +319,7 @@ func TestBarrierAfterChangeOfLeader(t *testing.T) {
 	s := startThree(t)
 	n := s.nodes[2]
 	s.intercept = func(m *core.Message) bool { return m.From == n.id }
-	n.core.Barrier(&core.Barrier{})
+	n.core.ReadIndex(&core.ReadIndex{})
 	s.settle()
 	s.intercept = nil
 	s.out.Reset()
@@ -385,8 +385,8 @@ func TestDrainWaitsForATimedOutAppend(t *testing.T) {
 	require.ErrorIs(t, late.Err, core.ErrReplicationTimeout)
 
 	s.out.Reset()
-	leader.core.Barrier(&core.Barrier{})
-	leader.core.Drain(&core.Barrier{})
+	leader.core.ReadIndex(&core.ReadIndex{})
+	leader.core.Drain(&core.ReadIndex{})
 	s.tick(nil, 3)
 	require.Equal(t, "1: barrier: end 0, <nil>\n", s.out.String())
 

@@ -26,7 +26,7 @@ func (c *Core) replaceDamaged(index uint64) {
 // not be uploaded yet.
 func (c *Core) replaceCleaned(member NodeID, index, keep uint64) {
 	s, sealed := c.log.SealedFrom(index)
-	after, err := c.log.PlaceAfter(keep - 1)
+	after, err := c.log.PositionAfter(keep - 1)
 	if sealed && s.Last.Index < keep {
 		after, err = s.Last, nil
 	}
@@ -68,7 +68,7 @@ func (c *Core) damageBlocksUpload() bool {
 	uploaded := max(c.cfg.Hold(), c.view().Clean)
 	lastDamaged := c.repairs.current.ranges[0].Last
 	if lastDamaged == uploaded {
-		_, err := c.log.PlaceAfter(uploaded) // the next upload needs this entry's header, but not its body
+		_, err := c.log.PositionAfter(uploaded) // the next upload needs this entry's header, but not its body
 		return err != nil
 	}
 	return lastDamaged > uploaded

@@ -24,7 +24,7 @@ func TestMergeDuringRepairLosesNothing(t *testing.T) {
 	h.away.corrupt(h.tombstone, false)
 	merged := false
 	h.intercept = func(m *core.Message) bool {
-		if m.Kind == core.KindCopy && m.LastIndex == second.Last.Index && !merged {
+		if m.Kind == core.KindStateTransfer && m.LastIndex == second.Last.Index && !merged {
 			keep := func(_ uint64, _ batch.Row, body []byte) ([]byte, error) { return body, nil }
 			require.NoError(t, h.away.log.Clean(h.away.log.Origin().Index, second.Last.Index, keep))
 			merged = true

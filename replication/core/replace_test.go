@@ -221,7 +221,7 @@ func TestCopyGoesOn(t *testing.T) {
 		"a topic is trimmed": func(h *keyed) {
 			require.NoError(h.t, h.led.do(core.NewControl(catalog.MoveStarts(0, catalog.Start{Partition: 2, Offset: h.led.end(2)}))).Err)
 		},
-		"the leader's disk is full": func(h *keyed) { h.led.core.SetRoom(core.RoomForNone) },
+		"the leader's disk is full": func(h *keyed) { h.led.core.SetFreeSpace(core.SpaceForNone) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := startKeyed(t)
@@ -239,7 +239,7 @@ func TestCopyGoesOn(t *testing.T) {
 				}
 				return passes < 0
 			}
-			h.until(func() bool { return h.away.log.FirstPlace().Index > h.indexes[119] }, func() {
+			h.until(func() bool { return h.away.log.FirstPosition().Index > h.indexes[119] }, func() {
 				passes = 1
 				act(h)
 				h.fill(20)
@@ -261,9 +261,9 @@ func TestSecondCopyContinuesTheFirst(t *testing.T) {
 	h.holdCopies()
 	h.away.boot()
 	h.tick(nil, 20)
-	target := h.led.log.FirstPlace().Index
+	target := h.led.log.FirstPosition().Index
 	h.led.rewrite(h.limits().Clean)
-	require.Greater(t, h.led.log.FirstPlace().Index, target)
+	require.Greater(t, h.led.log.FirstPosition().Index, target)
 	starts := 0
 	h.intercept = func(m *core.Message) bool {
 		if m.Kind == core.KindStored && m.Stored != nil && m.LastIndex > target && m.FirstIndex <= target {
@@ -293,7 +293,7 @@ func TestDamageBeforeCheckpointInOneSegment(t *testing.T) {
 			n.rewrite(h.limits().Clean)
 		}
 		require.GreaterOrEqual(t, h.away.log.Sealed()[0].Last.Index, h.away.log.State().Keep)
-		require.Greater(t, h.led.log.FirstPlace().Index, index)
+		require.Greater(t, h.led.log.FirstPosition().Index, index)
 		h.away.corrupt(index, false)
 		if restart {
 			h.away.crash()
@@ -452,7 +452,7 @@ func TestDamageInActiveSegmentThatOthersHaveCleaned(t *testing.T) {
 	h.tick(nil, 20)
 	require.Greater(t, h.limits().Clean, index)
 	for _, n := range h.others {
-		require.NoError(t, n.log.Clean(n.log.FirstPlace().Index, n.log.Sealed()[0].Last.Index, func(_ uint64, _ batch.Row, body []byte) ([]byte, error) {
+		require.NoError(t, n.log.Clean(n.log.FirstPosition().Index, n.log.Sealed()[0].Last.Index, func(_ uint64, _ batch.Row, body []byte) ([]byte, error) {
 			return body, nil
 		}))
 	}
@@ -485,7 +485,7 @@ func startUneven(t *testing.T, sealed bool) (h *history, cleaned uint64) {
 	h.tick(nil, 20)
 	for _, n := range h.others {
 		n.rewrite(cleaned)
-		require.Equal(t, cleaned, n.log.FirstPlace().Index)
+		require.Equal(t, cleaned, n.log.FirstPosition().Index)
 	}
 	require.Equal(t, cleaned+2, h.away.log.State().Keep)
 	return h, cleaned

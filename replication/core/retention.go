@@ -39,21 +39,21 @@ type Cleaned struct {
 
 // Needs says how urgently a node must clean its log.
 type Needs struct {
-	Room Room
+	FreeSpace FreeSpace
 	// Wanted is the index up to which the node must clean soon, and may not yet; or 0. Wake is a time, in Unix milliseconds,
 	// after which it needs a clock entry; or 0. See docs/internals/deletion-deadlines.md.
 	Wanted uint64
 	Wake   int64
 }
 
-// Room says for which records a node's disk has room. There is always room for the entries that remove records.
-type Room uint8
+// FreeSpace says for which records a node's disk has room. There is always room for the entries that remove records.
+type FreeSpace uint8
 
 // The values of Room, from the emptiest disk to the fullest.
 const (
-	RoomForAll      Room = iota
-	RoomForReserved      // only for records in Config.ReservedTopics
-	RoomForNone
+	SpaceForAll      FreeSpace = iota
+	SpaceForReserved           // only for records in Config.ReservedTopics
+	SpaceForNone
 )
 
 // view returns the cluster's watermarks as far as the catalog has applied the log.
@@ -93,63 +93,65 @@ func (c *Core) Clean(r Cleaned) (e Expiry) {
 	return e
 }
 
-// SetRoom sets [Needs.Room] between two calls of Clean. A follower reports a change to the leader at once, because appends
+// SetFreeSpace sets [Needs.FreeSpace] between two calls of Clean. A follower reports a change to the leader at once, because appends
 // can use up the remaining room before its next regular report.
-func (c *Core) SetRoom(room Room) {
-	if c.err == nil && c.retention.Room != room {
-		c.retention.Room = room
+func (c *Core) SetFreeSpace(room FreeSpace) {
+	if c.err == nil && c.retention.FreeSpace != room {
+		c.retention.FreeSpace = room
 		c.reportNow()
 	}
 }
 
-// hasRoom reports whether a quorum of the voters have room for an append on their disks.
-func (c *Core) hasRoom(a *Append) bool { return c.quorumHas(RoomForAll) || c.quorumHas(c.roomFor(a)) }
+// hasFreeSpace reports whether a quorum of the voters have room for an append on their disks.
+func (c *Core) hasFreeSpace(a *Append) bool {
+	return c.quorumHas(SpaceForAll) || c.quorumHas(c.roomFor(a))
+}
 
 // roomFor returns the least room that an append needs. Only entries that may help to remove records need none.
-func (c *Core) roomFor(a *Append) Room {
+func (c *Core) roomFor(a *Append) FreeSpace {
 	if a.proposal != nil && a.proposal.NeedsSpace {
-		return RoomForAll
+		return SpaceForAll
 	}
-	room := RoomForNone
+	room := SpaceForNone
 	for i := range a.Batches {
-		room = min(room, c.roomForBatch(&a.Batches[i]))
+		room = min(room, c.freeSpaceForBatch(&a.Batches[i]))
 	}
 	for _, ch := range a.changes {
 		_, exists := c.catalog.Reader().Lookup(ch.Name)
 		if ch.Op == catalog.Grow || ch.Op == catalog.Create && !exists {
 			if !slices.Contains(c.cfg.ReservedTopics, ch.Name) {
-				return RoomForAll
+				return SpaceForAll
 			}
-			room = RoomForReserved
+			room = SpaceForReserved
 		}
 	}
 	return room
 }
 
-// roomForBatch returns the least room that a batch needs. A control batch needs none, because it may abort a transaction.
-func (c *Core) roomForBatch(b *Batch) Room {
+// freeSpaceForBatch returns the least room that a batch needs. A control batch needs none, because it may abort a transaction.
+func (c *Core) freeSpaceForBatch(b *Batch) FreeSpace {
 	switch {
 	case b.control:
 		if planted.Bug("abort needs room") {
-			return RoomForReserved
+			return SpaceForReserved
 		}
-		return RoomForNone
+		return SpaceForNone
 	case c.reserved(b.Partition):
-		return RoomForReserved
+		return SpaceForReserved
 	}
-	return RoomForAll
+	return SpaceForAll
 }
 
 // quorumHas reports whether a quorum of the voters have this room, or more.
-func (c *Core) quorumHas(room Room) bool {
+func (c *Core) quorumHas(room FreeSpace) bool {
 	if c.solo != nil {
-		return c.retention.Room <= room
+		return c.retention.FreeSpace <= room
 	}
 	n := 0
 	for _, id := range c.conf().GetVoters() {
-		has := c.retention.Room
+		has := c.retention.FreeSpace
 		if p := PeerID(id); p != c.st.self {
-			has = c.membership.peer(p).report.Room
+			has = c.membership.peer(p).report.FreeSpace
 		}
 		if has <= room {
 			n++
@@ -210,11 +212,11 @@ func (c *Core) cleanForRepairs() uint64 {
 // mustClean reports whether clients are refused, or soon will be, unless the members clean.
 func (c *Core) mustClean() bool {
 	for id, p := range c.membership.peers {
-		if p.report.Room != RoomForAll && c.heardRecently(id) {
+		if p.report.FreeSpace != SpaceForAll && c.heardRecently(id) {
 			return true
 		}
 	}
-	return c.retention.Room != RoomForAll || c.catalog.Reader().Transactions().AbortedRanges() >= catalog.MaxAborted/2
+	return c.retention.FreeSpace != SpaceForAll || c.catalog.Reader().Transactions().AbortedRanges() >= catalog.MaxAborted/2
 }
 
 // wanted returns the highest index up to which a member must clean. It ignores entries that are not committed, because the leader may
@@ -277,7 +279,7 @@ func (c *Core) away(id PeerID, match uint64) bool {
 	if at := (progress{match, p.report.Last}); at != p.progress {
 		p.progress, p.moved = at, c.ticks
 	}
-	return c.retention.Room != RoomForAll || c.ticks-max(p.moved, c.electedAt) >= uint64(c.cfg.AwayTicks)
+	return c.retention.FreeSpace != SpaceForAll || c.ticks-max(p.moved, c.electedAt) >= uint64(c.cfg.AwayTicks)
 }
 
 // cleanable returns the last index that every node could clean. It leaves one segment before the entries that the
@@ -304,7 +306,7 @@ func (c *Core) reportNow() {
 	if c.leader == 0 || c.leader == c.st.self {
 		return
 	}
-	last := c.log.LastPlace().Index
+	last := c.log.LastPosition().Index
 	if c.rn == nil && c.copier != nil {
 		last = c.copier.after // so that the leader sees progress within a segment
 	}

@@ -21,21 +21,21 @@ func TestFullDisks(t *testing.T) {
 	led.create("a")
 	led.create(reservedTopic)
 	require.NoError(t, led.do(to(1)).Err)
-	for n := range core.Room(27) {
-		rooms := []core.Room{n % 3, n / 3 % 3, n / 9}
+	for n := range core.FreeSpace(27) {
+		rooms := []core.FreeSpace{n % 3, n / 3 % 3, n / 9}
 		for i, n := range s.nodes {
-			n.core.Clean(core.Cleaned{Needs: core.Needs{Room: rooms[i]}})
+			n.core.Clean(core.Cleaned{Needs: core.Needs{FreeSpace: rooms[i]}})
 		}
 		s.tick(nil, 5) // until the followers have reported it
 		median := slices.Sorted(slices.Values(rooms))[1]
 		change := func(op catalog.Op, name string) *core.Append {
 			return core.NewChanges(catalog.Change{Op: op, Name: name, Partitions: 1})
 		}
-		for a, needs := range map[*core.Append]core.Room{
-			to(1): core.RoomForAll, to(2): core.RoomForReserved, to(2, 1): core.RoomForAll, core.NewControl(catalog.IssueProducerID()): core.RoomForAll,
-			change(catalog.Create, fmt.Sprint("new", n)): core.RoomForAll, change(catalog.Grow, "a"): core.RoomForAll,
-			change(catalog.Grow, reservedTopic): core.RoomForReserved, change(catalog.Create, "a"): core.RoomForNone,
-			change(catalog.Alter, "a"): core.RoomForNone,
+		for a, needs := range map[*core.Append]core.FreeSpace{
+			to(1): core.SpaceForAll, to(2): core.SpaceForReserved, to(2, 1): core.SpaceForAll, core.NewControl(catalog.IssueProducerID()): core.SpaceForAll,
+			change(catalog.Create, fmt.Sprint("new", n)): core.SpaceForAll, change(catalog.Grow, "a"): core.SpaceForAll,
+			change(catalog.Grow, reservedTopic): core.SpaceForReserved, change(catalog.Create, "a"): core.SpaceForNone,
+			change(catalog.Alter, "a"): core.SpaceForNone,
 		} {
 			var want error
 			if median > needs {
@@ -43,7 +43,7 @@ func TestFullDisks(t *testing.T) {
 			}
 			require.Equal(t, want, led.do(a).Err, "rooms %v, append %+v", rooms, a)
 		}
-		require.Equal(t, max(median, rooms[0]) == core.RoomForNone, led.core.Status().Full, "rooms %v", rooms)
+		require.Equal(t, max(median, rooms[0]) == core.SpaceForNone, led.core.Status().Full, "rooms %v", rooms)
 		require.NoError(t, led.do(core.NewControl(catalog.MoveStarts(0, catalog.Start{Partition: 1, Offset: led.end(1)}))).Err)
 	}
 }
@@ -90,8 +90,8 @@ func TestFullDiskIsReportedAtOnce(t *testing.T) {
 	s := startThree(t)
 	led := s.nodes[0]
 	led.create("a")
-	s.nodes[1].core.SetRoom(core.RoomForReserved)
-	s.nodes[2].core.SetRoom(core.RoomForReserved)
+	s.nodes[1].core.SetFreeSpace(core.SpaceForReserved)
+	s.nodes[2].core.SetFreeSpace(core.SpaceForReserved)
 	led.create("b") // delivers the reports
 	require.ErrorIs(t, led.do(to(1)).Err, core.ErrDiskFull)
 }

@@ -167,7 +167,7 @@ func (s *cluster) run(d *datadriven.TestData) {
 			n.core.Append(a)
 		})
 	case "barrier":
-		each(func(n *testNode) { n.core.Barrier(&core.Barrier{Tag: n.id}) })
+		each(func(n *testNode) { n.core.ReadIndex(&core.ReadIndex{Tag: n.id}) })
 	case "transfer":
 		to, err := s.nodes[ids[0]-1].core.Transfer(ids[1])
 		s.printf("%d, %v\n", to, err)
@@ -176,7 +176,7 @@ func (s *cluster) run(d *datadriven.TestData) {
 	case "add": // the first node adds the second
 		s.printf("%v\n", s.nodes[ids[0]-1].add(ids[1]))
 	case "truncate": // remove the oldest segments, as when their records have expired
-		each(func(n *testNode) { require.NoError(s.t, n.log.TruncatePrefix(n.log.LastPlace().Index+1)) })
+		each(func(n *testNode) { require.NoError(s.t, n.log.TruncatePrefix(n.log.LastPosition().Index+1)) })
 	case "status":
 		s.status()
 		return
@@ -252,7 +252,7 @@ func (n *testNode) settle() (busy bool) {
 		for _, a := range out.Appends {
 			n.answered(a)
 		}
-		for _, b := range out.Barriers {
+		for _, b := range out.ReadIndexRequests {
 			n.printf("%d: barrier: end %d, %v\n", n.id, b.End, b.Err)
 		}
 		if err := n.core.Err(); err != nil {
@@ -487,7 +487,7 @@ func (s *cluster) status() {
 
 // entries prints the node's log.
 func (n *testNode) entries() {
-	first, last := n.log.FirstPlace().Index, n.log.LastPlace().Index
+	first, last := n.log.FirstPosition().Index, n.log.LastPosition().Index
 	n.printf("%d:", n.id)
 	for i := first + 1; i <= last; i++ {
 		entries, lease, err := n.log.ReadEntries(nil, i, i, 1)

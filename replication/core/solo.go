@@ -53,7 +53,7 @@ func (c *Core) leaveSolo() {
 }
 
 // leadSolo makes the node the leader, in a new term. The log ends at last.
-func (c *Core) leadSolo(last storage.Place) {
+func (c *Core) leadSolo(last storage.Position) {
 	c.solo, c.tail.last, c.leader = &solo{}, last, c.st.self
 	c.st.term, c.st.vote, c.st.commit, c.st.applied = c.st.term+1, uint64(c.st.self), last.Index, last.Index
 	c.term, c.electedAt = c.st.term, c.ticks
@@ -61,10 +61,10 @@ func (c *Core) leadSolo(last storage.Place) {
 		c.makeVisible(last.Index)
 	}
 	c.saveState(nil)
-	barriers := c.barriers.waiting
-	c.barriers.waiting = nil
-	for _, b := range barriers {
-		c.Barrier(b)
+	readIndexRequests := c.readIndexRequests.waiting
+	c.readIndexRequests.waiting = nil
+	for _, b := range readIndexRequests {
+		c.ReadIndex(b)
 	}
 	c.proposeQueued()
 }
@@ -106,7 +106,7 @@ func (c *Core) writtenSolo(w *Write, err error) {
 	c.appends.pending = slices.Delete(pending, 0, n)
 	if c.solo.writeError != nil && len(c.tail.writes) == 0 && c.solo.write == nil {
 		c.solo.writeError = nil
-		c.tail.reset(c.log.LastPlace())
+		c.tail.reset(c.log.LastPosition())
 		c.catalog.Truncate(c.tail.last.Index + 1)
 		c.forgetReserved()
 		c.proposeQueued()

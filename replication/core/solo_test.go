@@ -171,7 +171,7 @@ func TestFullDiskOfSoloNode(t *testing.T) {
 	}
 	require.True(t, storage.IsFull(short.Err), "%v", short.Err)
 	require.Greater(t, n.log.EndOffset(), end)
-	n.core.Barrier(&core.Barrier{})
+	n.core.ReadIndex(&core.ReadIndex{})
 	s.settle()
 	require.Contains(t, s.out.String(), "barrier: end")
 
@@ -278,7 +278,7 @@ func TestIncompleteNodeRejectsAppends(t *testing.T) {
 	s.nodes, s.quorum = s.nodes[:1], 0
 	log, err := storage.Open("log", storage.Options{FS: n.disk, ManualCommit: true})
 	require.NoError(t, err)
-	require.NoError(t, log.TruncateSuffix(log.LastPlace().Index-1))
+	require.NoError(t, log.TruncateSuffix(log.LastPosition().Index-1))
 	require.NoError(t, log.Close())
 	n.boot()
 	s.tick(nil, 100)
@@ -321,8 +321,8 @@ func TestSoloBarrierAfterRestart(t *testing.T) {
 	require.NoError(t, n.do(values("a")).Err)
 	n.stop()
 	n.boot()
-	var b core.Barrier
-	n.core.Barrier(&b)
+	var b core.ReadIndex
+	n.core.ReadIndex(&b)
 	s.settle()
 	require.NoError(t, b.Err)
 	require.EqualValues(t, 1, b.End, "the barrier misses an acknowledged record")

@@ -51,14 +51,14 @@ func (c *Core) startOrFail() {
 // start starts raft, or leads without raft if this is the only node.
 func (c *Core) start() error {
 	if c.st.target.Index > 0 {
-		c.tail.reset(c.log.LastPlace())
+		c.tail.reset(c.log.LastPosition())
 		c.continueCopy()
 		return nil
 	}
 	if err := c.loadCatalog(math.MaxInt); err != nil { // the log may have changed since New
 		return err
 	}
-	first, last := c.log.FirstPlace(), c.log.LastPlace()
+	first, last := c.log.FirstPosition(), c.log.LastPosition()
 	if c.st.alone() {
 		durable, ok := c.watermarks.ResumeAlone(last.Index)
 		if !ok {
@@ -132,8 +132,8 @@ func (c *Core) resetLog() {
 	c.incomplete, c.copied = false, target{}
 	c.watermarks.Rejoin()
 	c.st.commit, c.st.applied, c.st.confs, c.visible, c.applied = 0, 0, nil, 0, 0
-	c.resetCatalog(storage.Place{})
-	c.issueWithState(&Write{reset: &storage.Place{}, then: c.startOrFail}, 0)
+	c.resetCatalog(storage.Position{})
+	c.issueWithState(&Write{reset: &storage.Position{}, then: c.startOrFail}, 0)
 }
 
 // reincarnate gives the node a new incarnation in the same cluster. The log stays: raft replaces entries that differ

@@ -35,12 +35,12 @@ type state struct {
 	// level is the highest format level that the log may have. It also determines the format of the state.
 	level catalog.Level
 
-	phase    phase
-	cluster  uint64
-	self     PeerID
-	founders []PeerID
-	term     uint64
-	vote     uint64
+	phase         phase
+	cluster       uint64
+	self          PeerID
+	initialVoters []PeerID
+	term          uint64
+	vote          uint64
 	// commit and applied may be out of date.
 	commit, applied uint64
 	// target is set while the node copies entries: see copy.go.
@@ -99,7 +99,7 @@ func (s *state) encode() []byte {
 	b := []byte{byte(s.level), byte(s.phase)}
 	b = binary.LittleEndian.AppendUint64(b, s.cluster)
 	b = binary.LittleEndian.AppendUint64(b, uint64(s.self))
-	b = appendIDs(b, s.founders)
+	b = appendIDs(b, s.initialVoters)
 	b = field.AppendUvarints(b, s.term, s.vote, s.commit, s.applied, uint64(len(s.confs)))
 	for _, c := range s.confs {
 		b = binary.AppendUvarint(b, c.index)
@@ -111,7 +111,7 @@ func (s *state) encode() []byte {
 	b = binary.AppendUvarint(b, s.target.Index)
 	if t := &s.target; t.Index > 0 {
 		b = field.AppendUvarints(b, t.Term, t.Offset, t.SourceRaise, t.LeaderMetRaise)
-		b = binary.LittleEndian.AppendUint64(b, t.Chain)
+		b = binary.LittleEndian.AppendUint64(b, t.ChainHash)
 	}
 	b = appendIndexedList(b, &s.list)
 	w := &s.watermarks
@@ -145,7 +145,7 @@ func decodeAnyState(b []byte) (s state, err error) {
 	d := field.NewReader(b[1:])
 	s.phase = phase(d.Byte())
 	s.cluster, s.self = d.Uint64(), PeerID(d.Uint64())
-	s.founders = readIDs[PeerID](&d)
+	s.initialVoters = readIDs[PeerID](&d)
 	s.term, s.vote, s.commit, s.applied = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint()
 	for n := d.Uvarint(); n > 0 && !d.Failed(); n-- {
 		c := confAt{index: d.Uvarint(), conf: &pb.ConfState{}}
@@ -156,7 +156,7 @@ func decodeAnyState(b []byte) (s state, err error) {
 	}
 	if s.target.Index = d.Uvarint(); s.target.Index > 0 {
 		t := &s.target
-		t.Term, t.Offset, t.SourceRaise, t.LeaderMetRaise, t.Chain = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uint64()
+		t.Term, t.Offset, t.SourceRaise, t.LeaderMetRaise, t.ChainHash = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uint64()
 	}
 	s.list = readIndexedList(&d)
 	w := &s.watermarks

@@ -25,13 +25,13 @@ var update = flag.Bool("update", false, "rewrite the golden files")
 func someState() state {
 	return state{
 		level: 1, phase: phaseActive, cluster: 0x1122334455667788, self: newPeerID(3, 0xa1b2c3d4e5f6),
-		founders: []PeerID{newPeerID(1, 1), newPeerID(2, 2)},
-		term:     7, vote: uint64(newPeerID(1, 1)), commit: 300, applied: 299, boot: "boot", clean: true,
+		initialVoters: []PeerID{newPeerID(1, 1), newPeerID(2, 2)},
+		term:          7, vote: uint64(newPeerID(1, 1)), commit: 300, applied: 299, boot: "boot", clean: true,
 		watermarks: watermark.State{
 			Progress: watermark.Progress{Compacted: watermark.NewPerTopic(290, watermark.Exception{Topic: 3, Index: 180}), Purged: 260}, UsedRaise: 295, MetRaise: 270, Tiered: 250,
 		},
 		list:   nodeList{250, []Node{{1, "a.example:9001"}, {3, "b.example:9001"}, {4, ""}}, []NodeID{4}},
-		target: target{storage.Place{Index: 400, Term: 6, Offset: 900, Chain: 0x1234}, watermark.Transfer{SourceRaise: 180, LeaderMetRaise: 170}},
+		target: target{storage.Position{Index: 400, Term: 6, Offset: 900, ChainHash: 0x1234}, watermark.Transfer{SourceRaise: 180, LeaderMetRaise: 170}},
 		confs: []confAt{
 			{1, &pb.ConfState{Voters: []uint64{1, 2}, AutoLeave: new(false)}},
 			{200, &pb.ConfState{Voters: []uint64{1, 3}, Learners: []uint64{4}, VotersOutgoing: []uint64{1, 2}, LearnersNext: []uint64{2}, AutoLeave: new(true)}},
@@ -215,7 +215,7 @@ func TestSnapshotData(t *testing.T) {
 	data := []byte{0: 1, 1: 10, 9: 20, 17: 5, 25: 30, 33: 40, 40: 0}
 	s, err := parseSnapshot(&pb.Snapshot{Data: data})
 	require.NoError(t, err)
-	require.Equal(t, snapshot{Place: storage.Place{Offset: 10, Chain: 20}, first: 5, level: 1, metRaise: 30, tiered: 40}, s)
+	require.Equal(t, snapshot{Position: storage.Position{Offset: 10, ChainHash: 20}, first: 5, level: 1, metRaise: 30, tiered: 40}, s)
 	_, err = parseSnapshot(&pb.Snapshot{Data: data[:40]})
 	require.ErrorIs(t, err, ErrMessage)
 }

@@ -46,7 +46,7 @@ type Status struct {
 	// Changing reports that a change of membership may be in progress. That includes the time until this node has saved it,
 	// because after a crash the node would need a majority of the previous voters.
 	Changing bool
-	// Full reports that this node has [RoomForNone], or that it leads and no quorum of the voters has more room.
+	// Full reports that this node has [SpaceForNone], or that it leads and no quorum of the voters has more room.
 	Full bool
 	// Refusal is the error with which this node, as the leader, would now refuse an append to an ordinary topic, or nil. It is
 	// [ErrNotLeader] while the node leads in place of a static leader.
@@ -145,9 +145,9 @@ func (c *Core) Status() Status {
 		Self: standing.Self, Role: standing.Role, Cluster: c.st.cluster, Term: standing.Term, Leader: standing.Leader,
 		Last: c.tail.last.Index, Committed: c.visible, End: c.tail.last.Offset, ListIndex: c.st.list.index,
 		Damage: c.Damage(), Repaired: c.repairs.repaired, FailedRepairs: c.repairs.failed,
-		Full: c.retention.Room == RoomForNone || c.leads() && !c.quorumHas(RoomForReserved),
+		Full: c.retention.FreeSpace == SpaceForNone || c.leads() && !c.quorumHas(SpaceForReserved),
 	}
-	s.Refusal = c.refusalFor(RoomForAll)
+	s.Refusal = c.refusalFor(SpaceForAll)
 	if c.leads() && c.interim() {
 		s.Refusal = ErrNotLeader
 	}

@@ -15,11 +15,11 @@ import (
 // tail is the end of the log as raft sees it: the log on disk, followed by the entries in unfinished writes.
 type tail struct {
 	log     *storage.Log
-	last    storage.Place // the end
-	entries []placed      // in unfinished writes, in order of index
-	writes  []*Write      // unfinished, in order
-	bytes   int           // total size
-	ends    []uint64      // the end offset at each tick of the last election timeout, oldest first
+	last    storage.Position // the end
+	entries []placed         // in unfinished writes, in order of index
+	writes  []*Write         // unfinished, in order
+	bytes   int              // total size
+	ends    []uint64         // the end offset at each tick of the last election timeout, oldest first
 	catalog *catalog.Catalog
 }
 
@@ -48,13 +48,13 @@ func (t *tail) put(w *Write, s storage.Entry) (placed, error) {
 	}
 	w.entries = append(w.entries, s)
 	t.entries = append(t.entries, p)
-	t.last = storage.Place{Index: s.Index, Term: s.Term, Offset: p.end}
+	t.last = storage.Position{Index: s.Index, Term: s.Term, Offset: p.end}
 	return p, nil
 }
 
 // truncate removes all entries from index on.
 func (t *tail) truncate(index uint64) error {
-	before, err := t.placeAfter(index - 1)
+	before, err := t.positionAfter(index - 1)
 	if err != nil {
 		return err
 	}
@@ -67,23 +67,23 @@ func (t *tail) truncate(index uint64) error {
 }
 
 // reset makes the log end at last, without unfinished writes.
-func (t *tail) reset(last storage.Place) { t.last, t.entries = last, nil }
+func (t *tail) reset(last storage.Position) { t.last, t.entries = last, nil }
 
 // find returns the position in t.entries that an entry has, or would have.
 func (t *tail) find(index uint64) (int, bool) {
 	return slices.BinarySearchFunc(t.entries, index, func(p placed, i uint64) int { return cmp.Compare(p.index, i) })
 }
 
-// placeAfter returns the place after an entry; its chain may be missing.
-func (t *tail) placeAfter(index uint64) (storage.Place, error) {
+// positionAfter returns the place after an entry; its chain may be missing.
+func (t *tail) positionAfter(index uint64) (storage.Position, error) {
 	if index == t.last.Index {
 		return t.last, nil
 	}
 	if at, ok := t.find(index); ok {
 		p := t.entries[at]
-		return storage.Place{Index: p.index, Term: p.term, Offset: p.end}, nil
+		return storage.Position{Index: p.index, Term: p.term, Offset: p.end}, nil
 	}
-	p, err := t.log.PlaceAfter(index)
+	p, err := t.log.PositionAfter(index)
 	if err != nil {
 		err = fmt.Errorf("find the end of entry %d: %w", index, err)
 	}

@@ -53,7 +53,7 @@ func (c *Core) intended() bool {
 	if planted.Bug("empty directory proves a new cluster") {
 		return true
 	}
-	return len(c.st.founders) == 0 || c.st.list.index > 0
+	return len(c.st.initialVoters) == 0 || c.st.list.index > 0
 }
 
 // mayBootstrap reports whether this node may take part in the first start of a cluster now.

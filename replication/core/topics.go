@@ -54,15 +54,15 @@ func (c *Core) AdvanceLoad(now time.Time) { c.catalog.AdvanceLoad(now) }
 // startCatalog loads the catalog from the log when the core is created. It starts at State.Keep, with a checkpoint or the
 // beginning of the log.
 func (c *Core) startCatalog() error {
-	first, last, state := c.log.FirstPlace(), c.log.LastPlace(), c.log.State()
+	first, last, state := c.log.FirstPosition(), c.log.LastPosition(), c.log.State()
 	c.saved.shared = state.Shared
 	if t := c.st.target; t.Index > 0 {
-		c.resetCatalog(t.Place)
+		c.resetCatalog(t.Position)
 		return nil
 	}
 	from := first
 	if first.Index+1 < state.Keep && state.Keep <= last.Index+1 {
-		if p, err := c.log.PlaceAfter(state.Keep - 1); err == nil {
+		if p, err := c.log.PositionAfter(state.Keep - 1); err == nil {
 			from = p
 		}
 	}
@@ -71,7 +71,7 @@ func (c *Core) startCatalog() error {
 }
 
 // resetCatalog empties the catalog. The log begins after p, or the catalog is to be loaded from there.
-func (c *Core) resetCatalog(p storage.Place) {
+func (c *Core) resetCatalog(p storage.Position) {
 	c.catalog.Reset(p)
 	c.checkpoint = checkpoint{}
 }
@@ -85,8 +85,8 @@ func (c *Core) loadCatalog(times int) error {
 	if c.st.target.Index > 0 {
 		return nil // entries after the target are from before the copy, which removes them
 	}
-	written := c.log.LastPlace().Index
-	if first := c.log.FirstPlace(); c.catalog.Next() <= first.Index {
+	written := c.log.LastPosition().Index
+	if first := c.log.FirstPosition(); c.catalog.Next() <= first.Index {
 		c.resetCatalog(first) // the next entry was damaged, and was removed
 	}
 	committed := cmp.Or(c.visible, min(c.st.applied, c.st.commit)) // start makes the log visible up to there
@@ -153,7 +153,7 @@ func (c *Core) settled() bool {
 		return false // loadCatalog or processReady will update them
 	}
 	if !c.leadership.settled {
-		p, err := c.tail.placeAfter(c.visible)
+		p, err := c.tail.positionAfter(c.visible)
 		c.leadership.settled = c.catalog.Reader().Complete() && (c.solo != nil || err == nil && p.Term == c.term)
 	}
 	return c.leadership.settled

@@ -202,8 +202,8 @@ func TestStateTransferOmitsAbortedBatches(t *testing.T) {
 	p.put(1, "kept", []byte("v"))
 	p.begin([]byte("aborted"))
 	p.end(catalog.Abort)
-	aborted := p.led.log.LastPlace().Index
-	p.until(func() bool { return p.led.log.FirstPlace().Index > aborted }, func() {
+	aborted := p.led.log.LastPosition().Index
+	p.until(func() bool { return p.led.log.FirstPosition().Index > aborted }, func() {
 		p.fill(20)
 		p.led.reportCleaned()
 		p.led.rewrite(math.MaxUint64)

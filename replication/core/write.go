@@ -17,9 +17,9 @@ import (
 //
 // A Write must not be used concurrently. It may be used by another goroutine than the core.
 type Write struct {
-	reset      *storage.Place // the log restarts at this place, with state; nil: it does not
-	truncate   bool           // entries replace all entries from their first index on
-	ordered    bool           // begins only when all earlier writes are finished
+	reset      *storage.Position // the log restarts at this place, with state; nil: it does not
+	truncate   bool              // entries replace all entries from their first index on
+	ordered    bool              // begins only when all earlier writes are finished
 	entries    []storage.Entry
 	state      *storage.State  // nil: unchanged
 	savesVote  bool            // the state has a new term or vote
@@ -60,7 +60,7 @@ func (w *Write) Span() (first, last uint64) {
 }
 
 // Reset returns nil unless the write empties the log. Then it returns the place at which the log begins again.
-func (w *Write) Reset() *storage.Place { return w.reset }
+func (w *Write) Reset() *storage.Position { return w.reset }
 
 // Begin starts the write. It blocks only if the write is exclusive. After an error, unless MayFail returns true, the
 // core must be discarded, because raft cannot undo its decisions.

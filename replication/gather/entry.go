@@ -109,8 +109,8 @@ func (e *entry) partFor(partition uint32, control bool, size int) int {
 	return len(e.parts) - 1
 }
 
-// hasRoom reports whether further records of this many bytes stay within the entry's bounds.
-func (e *entry) hasRoom(records, bytes int) bool {
+// hasFreeSpace reports whether further records of this many bytes stay within the entry's bounds.
+func (e *entry) hasFreeSpace(records, bytes int) bool {
 	return e.records+records <= maxGatheredRecords && e.bytes+bytes <= maxGatheredBytes
 }
 
@@ -136,7 +136,7 @@ func (e *entry) takes(a *core.Append) bool {
 			}
 		}
 	}
-	return e.hasRoom(records, len(a.Data))
+	return e.hasFreeSpace(records, len(a.Data))
 }
 
 // encode completes the batches of a sealed entry.

@@ -31,9 +31,9 @@ const (
 	maxReturn          = time.Millisecond
 	maxGather          = time.Millisecond
 	enoughSolo         = 32
-	// minPartRoom is the size in bytes of the smallest buffer for a batch. Entries of more than maxKept are not reused.
-	minPartRoom = 256
-	maxKept     = 1 << 20
+	// minPartFreeSpace is the size in bytes of the smallest buffer for a batch. Entries of more than maxKept are not reused.
+	minPartFreeSpace = 256
+	maxKept          = 1 << 20
 )
 
 const (
@@ -109,7 +109,7 @@ func (q *Queue) AddRecords(term uint64, r *Records, size int, next Next, done Do
 	if term < q.term {
 		return core.ErrNotLeader
 	}
-	if e := q.open; e != nil && !(e.hasRoom(len(r.Ordinary)+len(r.Control), size) && e.continues(r.Partition, r.End)) {
+	if e := q.open; e != nil && !(e.hasFreeSpace(len(r.Ordinary)+len(r.Control), size) && e.continues(r.Partition, r.End)) {
 		q.Seal()
 	}
 	q.add(r, waiter{next: next, done: done}, now)
@@ -234,7 +234,7 @@ func (q *Queue) add(r *Records, w waiter, now time.Time) {
 
 // addTo adds copies of records to a batch of the open entry. It returns the position of the batch, and of the first record in it.
 func (q *Queue) addTo(partition uint32, end uint64, control bool, records []storage.Record, now time.Time) (part, first int) {
-	e, size := q.open, minPartRoom
+	e, size := q.open, minPartFreeSpace
 	if len(e.parts) == 0 {
 		size = max(q.size, size)
 	}

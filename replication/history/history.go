@@ -19,8 +19,8 @@ const (
 	Append Kind = iota
 	// Read reads the record at Offset. The caller must check its value.
 	Read
-	// Barrier returns Offset as the end of the log. The log must have ended there at some time between call and return.
-	Barrier
+	// ReadIndex returns Offset as the end of the log. The log must have ended there at some time between call and return.
+	ReadIndex
 )
 
 // Operation is one call of a client. A client makes one call at a time.

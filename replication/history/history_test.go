@@ -23,8 +23,8 @@ func TestCheck(t *testing.T) {
 		"appends":                     {all, ""},
 		"a read":                      {append(all[:2:2], &Operation{Kind: Read, Called: 5, Returned: 6, Offset: 1}), ""},
 		"a read before the append":    {append(all[:3:3], &Operation{Kind: Read, Called: 1, Returned: 3, Offset: 2}), "not linearizable"},
-		"a barrier":                   {append(all[:3:3], &Operation{Kind: Barrier, Called: 3, Returned: 8, Offset: 3}), ""},
-		"a stale barrier":             {append(all[:3:3], &Operation{Kind: Barrier, Called: 8, Returned: 9, Offset: 2}), "not linearizable"},
+		"a barrier":                   {append(all[:3:3], &Operation{Kind: ReadIndex, Called: 3, Returned: 8, Offset: 3}), ""},
+		"a stale barrier":             {append(all[:3:3], &Operation{Kind: ReadIndex, Called: 8, Returned: 9, Offset: 2}), "not linearizable"},
 		"appends in the wrong order":  {[]*Operation{appended("b", 1, 2, 1), appended("a", 3, 4, 0)}, "not linearizable"},
 		"no response, in the log":     {[]*Operation{{Kind: Append, Values: []string{"a"}, Called: 1}, appended("b", 2, 3, 1)}, ""},
 		"no response, not in the log": {append(all[:3:3], &Operation{Kind: Append, Values: []string{"x"}, Called: 1}), ""},
@@ -93,7 +93,7 @@ func TestOrderOfALongHistory(t *testing.T) {
 		offsets[value] = uint64(i)
 		at := time.Duration(i + 1)
 		ops = append(ops, &Operation{Client: i % 8, Kind: Append, Values: []string{value}, Called: at, Returned: at + 8, Offset: uint64(i)},
-			&Operation{Client: 8 + i%8, Kind: Barrier, Called: at, Returned: at + 8, Offset: uint64(i + 1)})
+			&Operation{Client: 8 + i%8, Kind: ReadIndex, Called: at, Returned: at + 8, Offset: uint64(i + 1)})
 	}
 	_, err := Check(ops, offsets, time.Millisecond)
 	require.NoError(t, err)

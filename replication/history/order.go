@@ -28,14 +28,14 @@ func order(operations []*Operation) error {
 	for _, ops := range kinds {
 		slices.SortStableFunc(ops, byOffset)
 	}
-	barriers, reads := kinds[Barrier], kinds[Read]
+	readIndexRequests, reads := kinds[ReadIndex], kinds[Read]
 	length, now := uint64(0), time.Duration(math.MinInt64) // the earliest time at which the log can have this length
-	// checkBarriers lets all barriers that returned the current length take effect. They do not delay each other, only
+	// checkReadIndexRequests lets all barriers that returned the current length take effect. They do not delay each other, only
 	// the next append.
-	checkBarriers := func() error {
+	checkReadIndexRequests := func() error {
 		since := now
-		for ; len(barriers) > 0 && barriers[0].Offset <= length; barriers = barriers[1:] {
-			b := barriers[0]
+		for ; len(readIndexRequests) > 0 && readIndexRequests[0].Offset <= length; readIndexRequests = readIndexRequests[1:] {
+			b := readIndexRequests[0]
 			if b.Offset < length {
 				return fmt.Errorf("a barrier returned %d, but no append ends there", b.Offset)
 			}
@@ -47,7 +47,7 @@ func order(operations []*Operation) error {
 		return nil
 	}
 	for _, a := range kinds[Append] {
-		if err := checkBarriers(); err != nil {
+		if err := checkReadIndexRequests(); err != nil {
 			return err
 		}
 		if a.Offset != length {
@@ -67,10 +67,10 @@ func order(operations []*Operation) error {
 			}
 		}
 	}
-	if err := checkBarriers(); err != nil {
+	if err := checkReadIndexRequests(); err != nil {
 		return err
 	}
-	for _, rest := range [][]*Operation{barriers, reads} {
+	for _, rest := range [][]*Operation{readIndexRequests, reads} {
 		if len(rest) > 0 {
 			return fmt.Errorf("an operation returned offset %d, but the log ends at %d", rest[0].Offset, length)
 		}

@@ -32,7 +32,7 @@ type modelBatch struct {
 }
 
 func (m *modelLog) append(kind storage.Kind, body []byte) {
-	last := m.Log.LastPlace()
+	last := m.Log.LastPosition()
 	e := storage.NewEntry(last.Index+1, m.term, kind, body)
 	require.NoError(m.t, m.writer.Add(&e, last.Offset))
 	require.NoError(m.t, m.Log.WriteEntries(e))

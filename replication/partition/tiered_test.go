@@ -124,8 +124,8 @@ func (l *tieredLog) remove(local [tieredPartitions + 1]uint64) {
 	}
 }
 
-// answers returns what each method of the reader says about each offset, time and term.
-func (l *tieredLog) answers() (lines []string) {
+// responses returns what each method of the reader says about each offset, time and term.
+func (l *tieredLog) responses() (lines []string) {
 	r, ctx := l.With(ReadCommitted), l.t.Context()
 	var question string
 	ask := func(what ...any) func(...any) {
@@ -223,7 +223,7 @@ func TestTieredAnswersAreTheSame(t *testing.T) {
 		}
 		for i, step := range []func(){tier, trim, tier, tierAll} {
 			step()
-			want, got := twin.answers(), l.answers()
+			want, got := twin.responses(), l.responses()
 			for k := range min(len(want), len(got)) {
 				require.Equal(t, want[k], got[k], "seed %d, step %d, local starts %d", seed, i, local)
 			}

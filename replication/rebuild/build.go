@@ -35,11 +35,11 @@ func (s *Source) build(ctx context.Context, dir string) (id core.Identity, err e
 	if err != nil {
 		return id, err
 	}
-	if shared == 0 && s.First != (storage.Place{}) {
+	if shared == 0 && s.First != (storage.Position{}) {
 		err = log.Reset(s.First, storage.State{})
 	}
 	if err == nil {
-		err = log.Commit(log.LastPlace().Index)
+		err = log.Commit(log.LastPosition().Index)
 	}
 	if err == nil {
 		err = s.rewrite(ctx, log, s.segments[shared:])
@@ -49,7 +49,7 @@ func (s *Source) build(ctx context.Context, dir string) (id core.Identity, err e
 	}
 	forServer := s.converting || !s.library()
 	if err == nil && forServer {
-		id, err = core.Refound(log, &s.Former, s.catalog, s.o.Rand, s.o.Now())
+		id, err = core.Rebootstrap(log, &s.Former, s.catalog, s.o.Rand, s.o.Now())
 	}
 	if err == nil && forServer && s.Carry != nil {
 		err = s.appendCarry(log)
@@ -129,15 +129,15 @@ func (s *Source) copyFile(ctx context.Context, from, to string) (err error) {
 type rewriter struct {
 	log       *storage.Log
 	w         *storage.SegmentWriter
-	at        storage.Place // after the last entry
-	bytes     int64         // size of a segment
-	addTables bool          // the entries are plain ones, and each gets a partition table
+	at        storage.Position // after the last entry
+	bytes     int64            // size of a segment
+	addTables bool             // the entries are plain ones, and each gets a partition table
 }
 
 // add adds an entry.
 func (r *rewriter) add(e *storage.Entry) error {
 	if r.addTables {
-		converted, err := e.WithTable(r.at.Chain)
+		converted, err := e.WithTable(r.at.ChainHash)
 		if err != nil {
 			return err
 		}
@@ -172,11 +172,11 @@ func (r *rewriter) next() error {
 }
 
 // finish lets the log end at a place.
-func (r *rewriter) finish(end storage.Place) error {
+func (r *rewriter) finish(end storage.Position) error {
 	if r.addTables && end.Index == r.at.Index {
-		end.Chain = r.at.Chain
+		end.ChainHash = r.at.ChainHash
 	}
-	if end == r.log.LastPlace() {
+	if end == r.log.LastPosition() {
 		return r.w.Discard()
 	}
 	err := r.w.Finish(end)
@@ -194,7 +194,7 @@ func (s *Source) rewrite(ctx context.Context, log *storage.Log, segments []segme
 	if err != nil {
 		return err
 	}
-	r := &rewriter{log, w, log.LastPlace(), s.o.SegmentBytes, s.converting}
+	r := &rewriter{log, w, log.LastPosition(), s.o.SegmentBytes, s.converting}
 	first, last := r.at.Index, s.End.Index
 	if planted.Bug("end not recovered") {
 		last = min(last, s.Committed)

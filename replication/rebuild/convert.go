@@ -21,7 +21,7 @@ func NeedsConversion(log *storage.Log) bool {
 		return false
 	}
 	// A node's log always has a checkpoint or its first entry, but the library can remove all entries and keep its end offset.
-	emptied := log.RecordKind() == 0 && log.FirstPlace() == log.LastPlace() && log.LastPlace().Offset > 0
+	emptied := log.RecordKind() == 0 && log.FirstPosition() == log.LastPosition() && log.LastPosition().Offset > 0
 	return log.RecordKind() == storage.KindData || emptied
 }
 

@@ -70,9 +70,9 @@ func requireServed(t *testing.T, disk vfs.FS, want map[uint64]string) (next uint
 func TestConvert(t *testing.T) {
 	for name, change := range map[string]func(*storage.Log) error{
 		"whole log":             func(*storage.Log) error { return nil },
-		"without its beginning": func(l *storage.Log) error { return l.TruncatePrefix(l.LastPlace().Index / 2) },
-		"without its end":       func(l *storage.Log) error { return l.TruncateSuffix(l.LastPlace().Index / 2) },
-		"without entries":       func(l *storage.Log) error { return l.Reset(l.LastPlace(), storage.State{}) },
+		"without its beginning": func(l *storage.Log) error { return l.TruncatePrefix(l.LastPosition().Index / 2) },
+		"without its end":       func(l *storage.Log) error { return l.TruncateSuffix(l.LastPosition().Index / 2) },
+		"without entries":       func(l *storage.Log) error { return l.Reset(l.LastPosition(), storage.State{}) },
 		"longest batch": func(l *storage.Log) error {
 			records := []storage.Record{{Value: make([]byte, 5<<20), Timestamp: 1}, {Value: make([]byte, 5<<20), Timestamp: 1}}
 			records[1].Value = make([]byte, 5<<20+storage.MaxBatchBytes-batch.Size(records, 1))

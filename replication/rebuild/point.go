@@ -28,8 +28,8 @@ type Point struct {
 
 // Ending says how a log ends at Options.Until.
 type Ending struct {
-	// Mark is the time of the mark at which the log ends for Point.Time. It is zero if the timestamps of records have decided.
-	Mark time.Time
+	// ClockTime is the time of the mark at which the log ends for Point.Time. It is zero if the timestamps of records have decided.
+	ClockTime time.Time
 	// Undecided are the global offsets after the end whose records may have been appended before Point.Time.
 	Undecided Range
 	// EarlierDeletions are the global offsets at which earlier topics with the name Point.DeletionOf were deleted.
@@ -51,10 +51,10 @@ func (s *Source) cut(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if p := s.plan; p != nil && p.Base.Cluster != 0 && !p.Inside && s.o.Until.DeletionOf == "" && index < p.Base.End.Index {
-		index = p.Base.End.Index // the base is before the point, but after the last mark or record
+	if p := s.plan; p != nil && p.BaseBackup.Cluster != 0 && !p.Inside && s.o.Until.DeletionOf == "" && index < p.BaseBackup.End.Index {
+		index = p.BaseBackup.End.Index // the base is before the point, but after the last mark or record
 		if !s.o.Until.Time.IsZero() {
-			s.Mark = p.Base.Time
+			s.ClockTime = p.BaseBackup.Time
 		}
 	}
 	base, clean := s.First, s.catalog.Reader().Watermarks().Clean
@@ -140,7 +140,7 @@ func (s *Source) find(ctx context.Context) (uint64, error) {
 		case e.Entry.Kind == storage.KindControl:
 			clock, ok := catalog.ParseClockEntry(e.Entry.Body)
 			if ok && clock.Latest <= until.Time.UnixMilli() {
-				marked, s.Mark, s.Undecided.End = e.Entry.Index, time.UnixMilli(clock.Latest).UTC(), s.End.Offset
+				marked, s.ClockTime, s.Undecided.End = e.Entry.Index, time.UnixMilli(clock.Latest).UTC(), s.End.Offset
 			} else if ok && clock.Earliest > until.Time.UnixMilli() {
 				s.Undecided.End = min(s.Undecided.End, e.Entry.Offset)
 			}

@@ -131,7 +131,7 @@ func TestUntilWithoutLastRecords(t *testing.T) {
 	s.write(1, 1)
 	s.write(40, 0)
 	s.write(1, 1)
-	last := s.log.LastPlace().Index
+	last := s.log.LastPosition().Index
 	s.write(100, 0)
 	s.tick(10)
 	s.write(1, 0)
@@ -342,7 +342,7 @@ func TestUntilTimeNamesUndecidedRecords(t *testing.T) {
 	src, err := openAt(t, disk, Point{Time: between})
 	require.NoError(t, err)
 	require.Equal(t, Range{100, 110}, src.Undecided)
-	require.WithinRange(t, src.Mark, between.Add(-12*time.Second), between)
+	require.WithinRange(t, src.ClockTime, between.Add(-12*time.Second), between)
 	src, err = openAt(t, disk, Point{Time: between.Add(time.Hour)})
 	require.NoError(t, err)
 	require.Equal(t, Range{110, 115}, src.Undecided, "no mark follows")

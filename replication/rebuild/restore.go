@@ -21,7 +21,7 @@ const downloadDir = "download"
 // PlanFor chooses the objects of a repository for a restore to a point. base is the name of the base to begin with, or "". Errors: see
 // [repository.Contents.Plan].
 func PlanFor(ctx context.Context, c *repository.Contents, base string, until Point) (*repository.Plan, error) {
-	point := repository.Point{Base: base, Time: until.Time}
+	point := repository.Point{BaseBackup: base, Time: until.Time}
 	if until.Time.IsZero() {
 		point.Offset = until.Before
 	}
@@ -35,7 +35,7 @@ func PlanFor(ctx context.Context, c *repository.Contents, base string, until Poi
 	}
 	plan, err := c.Plan(point)
 	if err == nil && point.Index == 0 { // only the base can have the deletion
-		plan.Pieces, plan.End = nil, plan.Base.End
+		plan.ArchivedSegments, plan.End = nil, plan.BaseBackup.End
 	}
 	return plan, err
 }
@@ -44,7 +44,7 @@ func PlanFor(ctx context.Context, c *repository.Contents, base string, until Poi
 func Inspect(ctx context.Context, plan *repository.Plan, o Options) (*Source, error) {
 	view := plan.View(ctx)
 	o.FS = view
-	s, err := open(ctx, plan.Base.Key(), plan, o)
+	s, err := open(ctx, plan.BaseBackup.Key(), plan, o)
 	if err = cmp.Or(view.Err(), err); err != nil {
 		return nil, err
 	}
@@ -97,11 +97,11 @@ func (s *Source) baseEnd() uint64 {
 	if s.plan == nil {
 		return math.MaxUint64
 	}
-	return s.plan.Base.End.Index
+	return s.plan.BaseBackup.End.Index
 }
 
-// beginPieces is called before the first entry of the pieces. Nodes have removed aborted batches since the base, but the backup has not.
-func (s *Source) beginPieces() {
+// beginArchivedSegments is called before the first entry of the pieces. Nodes have removed aborted batches since the base, but the backup has not.
+func (s *Source) beginArchivedSegments() {
 	s.inPieces, s.baseOutdated = true, s.Outdated(s.catalog.Reader())
 	s.catalog.KeepForgotten()
 	if s.o.needed != nil {

@@ -74,17 +74,17 @@ func newHistory(t *testing.T) *history {
 		snap, err := s.log.Snapshot(core.BackupState)
 		require.NoError(t, err)
 		defer snap.Release()
-		_, _, err = h.survey(t).WriteBase(t.Context(), repository.Source{Files: snap.Files(), ReadAt: snap.ReadAt},
-			repository.BaseOptions{Cluster: cluster, Time: time.Unix(0, int64(now)), Confirmed: confirmed})
+		_, _, err = h.survey(t).WriteBaseBackup(t.Context(), repository.Source{Files: snap.Files(), ReadAt: snap.ReadAt},
+			repository.BaseBackupOptions{Cluster: cluster, Time: time.Unix(0, int64(now)), Confirmed: confirmed})
 		require.NoError(t, err)
-		confirmed = max(confirmed, s.log.LastPlace().Index)
+		confirmed = max(confirmed, s.log.LastPosition().Index)
 	}
 	piece := func(after uint64) {
 		entries, err := s.log.Excerpt(after, math.MaxUint64, math.MaxInt, nil)
 		require.NoError(t, err)
 		defer entries.Release()
-		upload := repository.Upload{Piece: repository.Piece{Cluster: cluster, Confirmed: confirmed, Deletes: true}, Entries: entries}
-		_, err = repository.WritePieces(t.Context(), h.objects, []repository.Upload{upload}, repository.Transfer{})
+		upload := repository.Upload{ArchivedSegment: repository.ArchivedSegment{Cluster: cluster, Confirmed: confirmed, Deletes: true}, Entries: entries}
+		_, err = repository.WriteArchivedSegments(t.Context(), h.objects, []repository.Upload{upload}, repository.Transfer{})
 		require.NoError(t, err)
 		confirmed = entries.Last.Index
 	}
@@ -104,7 +104,7 @@ func newHistory(t *testing.T) *history {
 	h.points[Point{DeletionOf: "orders"}] = s.records()
 	s.do(core.NewChanges(catalog.Change{Op: catalog.Delete, Name: "orders"}))
 	piece(confirmed - 1)
-	require.NoError(t, repository.WriteHead(t.Context(), h.objects, cluster, s.log.LastPlace()))
+	require.NoError(t, repository.WriteHead(t.Context(), h.objects, cluster, s.log.LastPosition()))
 	h.confirmed = s.records()
 	s.write(1, 0)
 	piece(confirmed)
@@ -115,7 +115,7 @@ func newHistory(t *testing.T) *history {
 }
 
 func (m objects) survey(t *testing.T) *repository.Contents {
-	c, err := repository.Survey(t.Context(), m, repository.Transfer{})
+	c, err := repository.List(t.Context(), m, repository.Transfer{})
 	require.NoError(t, err)
 	return c
 }
@@ -175,8 +175,8 @@ func TestRestoreInsideCompactedBase(t *testing.T) {
 	require.NoError(t, err)
 	defer snap.Release()
 	backup := objects{}
-	_, _, err = backup.survey(t).WriteBase(t.Context(), repository.Source{Files: snap.Files(), ReadAt: snap.ReadAt},
-		repository.BaseOptions{Cluster: 7, Time: time.Unix(0, int64(now))})
+	_, _, err = backup.survey(t).WriteBaseBackup(t.Context(), repository.Source{Files: snap.Files(), ReadAt: snap.ReadAt},
+		repository.BaseBackupOptions{Cluster: 7, Time: time.Unix(0, int64(now))})
 	require.NoError(t, err)
 
 	require.ErrorContains(t, backup.restore(t, vfs.NewMem(), Point{Before: 5}), "was compacted since")

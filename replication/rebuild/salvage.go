@@ -70,7 +70,7 @@ func (s *Source) PartitionName(partition uint32) string {
 	return fmt.Sprintf("a deleted topic, partition number %d in the log", partition)
 }
 
-func (s *Source) startSalvage(p storage.Place) {
+func (s *Source) startSalvage(p storage.Position) {
 	s.salvage.guess = newCatalog()
 	s.salvage.guess.Reset(p)
 	s.salvage.salvager, s.salvage.outcomes = catalog.NewSalvager(s.salvage.guess), false
@@ -111,7 +111,7 @@ func (s *Source) lose(index, records uint64) {
 		s.salvage.salvager.Tear(nil)
 		s.salvage.lostAnyBatch = index
 	}
-	s.catalog.Reset(storage.Place{Index: index, Offset: 1}) // incomplete until the next checkpoint
+	s.catalog.Reset(storage.Position{Index: index, Offset: 1}) // incomplete until the next checkpoint
 }
 
 // salvageEntry adds an entry to the catalogs.

@@ -79,7 +79,7 @@ type Source struct {
 	// Former says to which node the log belonged.
 	core.Former
 	// First and End are the places at which the log begins and ends. With Options.Until, End is that point.
-	First, End storage.Place
+	First, End storage.Position
 	// Newest is the largest timestamp of the records before End. It is zero if there are none.
 	Newest time.Time
 	// Damage are the damaged ranges.
@@ -123,7 +123,7 @@ type Source struct {
 // segment is a segment of the old log.
 type segment struct {
 	path            string
-	last            storage.Place // after its last entry
+	last            storage.Position // after its last entry
 	sealed, cleaned bool
 	damaged         bool
 }
@@ -166,7 +166,7 @@ func open(ctx context.Context, dir string, plan *repository.Plan, o Options) (*S
 // name returns a description of the old log for errors.
 func (s *Source) name() string {
 	if s.plan != nil {
-		return "the backup " + s.plan.Base.Name
+		return "the backup " + s.plan.BaseBackup.Name
 	}
 	return "the log in " + s.dir
 }
@@ -280,10 +280,10 @@ func (s *Source) visit(item inspect.Item) (err error) {
 				bytes = 0 // a footer
 			}
 			s.salvage.entry = item.Entry
-			s.damaged(item.Corruption(), bytes, item.Mark.Index)
+			s.damaged(item.Corruption(), bytes, item.DurableIndex.Index)
 		}
 	case *inspect.GapItem:
-		s.damaged(item.Corruption(), 0, item.Mark.Index)
+		s.damaged(item.Corruption(), 0, item.DurableIndex.Index)
 	}
 	return nil
 }
@@ -296,7 +296,7 @@ func (s *Source) progress(item inspect.Item) {
 }
 
 // begin notes where the log begins.
-func (s *Source) begin(p storage.Place) {
+func (s *Source) begin(p storage.Position) {
 	s.First, s.End = p, p
 	s.startCatalog(p)
 }
@@ -307,7 +307,7 @@ func (s *Source) noState() bool {
 }
 
 // startCatalog lets the catalog begin at a place after which no entries are missing.
-func (s *Source) startCatalog(p storage.Place) {
+func (s *Source) startCatalog(p storage.Position) {
 	s.catalog.Reset(p)
 	if s.o.Salvage {
 		s.startSalvage(p)
@@ -361,7 +361,7 @@ func (s *Source) entry(seg *segment, e *storage.Entry) error {
 		return nil
 	}
 	if e.Index > s.baseEnd() && !s.inPieces {
-		s.beginPieces()
+		s.beginArchivedSegments()
 	}
 	if err := s.catalog.Add(e, e.Offset); err != nil {
 		return fmt.Errorf("list of topics: %w", err)
@@ -374,8 +374,8 @@ func (s *Source) entry(seg *segment, e *storage.Entry) error {
 }
 
 // after returns the place after an entry.
-func after(e *storage.Entry) storage.Place {
-	return storage.Place{Index: e.Index, Term: e.Term, Offset: e.Offset + uint64(e.Span), Chain: e.Chain}
+func after(e *storage.Entry) storage.Position {
+	return storage.Position{Index: e.Index, Term: e.Term, Offset: e.Offset + uint64(e.Span), ChainHash: e.ChainHash}
 }
 
 // check returns an error if the log cannot be that of a new cluster.

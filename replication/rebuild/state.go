@@ -193,7 +193,7 @@ func (s *Source) appendCarry(log *storage.Log) error {
 }
 
 func (s *Source) appendEntry(log *storage.Log, kind storage.Kind, body []byte) error {
-	last := log.LastPlace()
+	last := log.LastPosition()
 	e := storage.NewEntry(last.Index+1, last.Term, kind, body)
 	if err := s.catalog.Add(&e, last.Offset); err != nil {
 		return err

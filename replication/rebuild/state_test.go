@@ -53,7 +53,7 @@ func TestNewestStateInCleanedBase(t *testing.T) {
 		snap, err := s.log.Snapshot(core.BackupState)
 		require.NoError(t, err)
 		defer snap.Release()
-		base, _, err := backups.survey(t).WriteBase(t.Context(), repository.Source{Files: snap.Files(), ReadAt: snap.ReadAt}, repository.BaseOptions{})
+		base, _, err := backups.survey(t).WriteBaseBackup(t.Context(), repository.Source{Files: snap.Files(), ReadAt: snap.ReadAt}, repository.BaseBackupOptions{})
 		require.NoError(t, err)
 		return base.Name
 	}
@@ -65,7 +65,7 @@ func TestNewestStateInCleanedBase(t *testing.T) {
 	s.do(core.NewControl(catalog.MoveStarts(s.Catalog().AppliedSettings(), catalog.Start{Offset: 200})))
 	s.tick(10)
 	s.clean()
-	require.Greater(t, s.log.FirstPlace().Index, uint64(10))
+	require.Greater(t, s.log.FirstPosition().Index, uint64(10))
 	backUp()
 
 	plan, err := PlanFor(t.Context(), backups.survey(t), older, Point{})

@@ -33,7 +33,7 @@ func newTieredHistory(t *testing.T, finish func(*server)) *tieredHistory {
 	s.write(40, 1)
 	s.tick(10)
 	for _, id := range []repository.TieredID{{Partition: 1}, {Partition: 1, First: 10}, {Partition: 1, First: 20}, {Partition: 2}} {
-		id.Term = s.log.LastPlace().Term
+		id.Term = s.log.LastPosition().Term
 		batches := partition.Reader{Log: s.log, Catalog: s.Catalog()}.Copies(t.Context(), id.Partition, id.First, id.First+10)
 		o, err := repository.WriteTiered(t.Context(), h.bucket, repository.TieredSource{TieredID: id, Batches: batches, BlockBytes: 4000}, repository.Transfer{})
 		require.NoError(t, err)
@@ -140,7 +140,7 @@ func TestSalvageObjectsFromCheckpoint(t *testing.T) {
 func TestSalvageUnnamedObjects(t *testing.T) {
 	h := newTieredHistory(t, func(s *server) {
 		s.do(core.NewControl(catalog.MoveStarts(s.Catalog().AppliedSettings(), catalog.Start{Partition: 1, Offset: 10})))
-		s.do(core.NewControl(catalog.Sweep(0)))
+		s.do(core.NewControl(catalog.CollectGarbage(0)))
 		cleanTiered(s)
 	})
 	h.damageEntries(t, func(e *storage.Entry) bool { return e.Kind == storage.KindControl && e.Body[0] == 0x12 })

@@ -96,7 +96,7 @@ func (v *Verifier) Repository(ctx context.Context, b bucket.Bucket, base string)
 
 // pass lists and verifies a repository once.
 func (v *Verifier) pass(ctx context.Context, b bucket.Bucket, base string) (*Verdict, error) {
-	c, err := repository.Survey(ctx, b, v.Transfer)
+	c, err := repository.List(ctx, b, v.Transfer)
 	if err != nil {
 		return nil, err
 	}
@@ -133,7 +133,7 @@ func (v *Verifier) pass(ctx context.Context, b bucket.Bucket, base string) (*Ver
 // readLogs reads the newest log, and that of each restorable range. It returns the objects that a restore to any of their points needs.
 func (v *Verifier) readLogs(ctx context.Context, verdict *Verdict, c *repository.Contents, base string) (neededObjects, error) {
 	needed, live := neededObjects{}, neededObjects{}
-	newest, err := c.Plan(repository.Point{Base: base})
+	newest, err := c.Plan(repository.Point{BaseBackup: base})
 	if err == nil {
 		verdict.Bytes = newest.Size()
 		verdict.Newest, err = v.readLog(ctx, newest, needed)
@@ -144,7 +144,7 @@ func (v *Verifier) readLogs(ctx context.Context, verdict *Verdict, c *repository
 	// Each backup of zue-client is a range, and they share most segments. So they are read one by one only to find their objects.
 	readRanges := base == "" && (verdict.Bucket != nil || verdict.Newest == nil || verdict.Newest.mayHaveObjects())
 	for _, r := range c.Ranges() {
-		if !readRanges || verdict.Newest != nil && r.Bases[0] == newest.Base {
+		if !readRanges || verdict.Newest != nil && r.BaseBackups[0] == newest.BaseBackup {
 			continue
 		}
 		_, err := v.readLog(ctx, c.PlanRange(r), needed)

@@ -38,7 +38,7 @@ func TestVerifyWhileObjectsExpire(t *testing.T) {
 		verdict, err := new(Verifier).Repository(t.Context(), inUse{m, func() {
 			requests++
 			if requests == n {
-				c, err := repository.Survey(t.Context(), inUse{m, func() {}}, repository.Transfer{})
+				c, err := repository.List(t.Context(), inUse{m, func() {}}, repository.Transfer{})
 				require.NoError(t, err)
 				require.NoError(t, c.Prune(t.Context(), 1, time.Time{}))
 			}

@@ -84,7 +84,7 @@ func (f *Follower) CatchUp(ctx context.Context) (version uint64, err error) {
 func (f *Follower) Write(ctx context.Context, decide func() (version uint64, records []storage.Record, err error)) error {
 	f.writing.Lock()
 	defer f.writing.Unlock()
-	if _, err := f.node.Barrier(ctx); err != nil {
+	if _, err := f.node.ReadIndex(ctx); err != nil {
 		return err
 	}
 	version, records, err := decide()

@@ -42,9 +42,9 @@ type Change struct {
 	Batches []*Batch
 	// Followed says that the caller appends batches at once, which should share the entry.
 	Followed bool
-	// Answers are called when the records and all earlier ones are committed, or with the reason why that is not known.
+	// Responses are called when the records and all earlier ones are committed, or with the reason why that is not known.
 	// They must return quickly, and call neither the machine nor the node.
-	Answers []func(error)
+	Responses []func(error)
 }
 
 // Batch is a valid record batch without a producer, for a partition of another topic than the machine's.
@@ -95,8 +95,8 @@ type Node interface {
 	Term() uint64
 	// Refusal returns the error with which an append would fail now, if that is known.
 	Refusal() error
-	// Barrier calls done when the node has all records that were committed before.
-	Barrier(done func(error))
+	// ReadIndex calls done when the node has all records that were committed before.
+	ReadIndex(done func(error))
 	// Drain is like Barrier, but also waits until each append that has failed is committed, or never will be.
 	Drain(done func(error))
 	// Read passes all records of the topic to apply, and then its end offset to done. A missing topic is empty.
@@ -149,7 +149,7 @@ func (l *Leader[M]) valid(i *instance[M]) bool {
 	return !i.dropped.Load() && l.node.Term() == i.term
 }
 
-// Load loads a machine unless there is one, and then calls done, for which the rules of [Change.Answers] apply. It fails with
+// Load loads a machine unless there is one, and then calls done, for which the rules of [Change.Responses] apply. It fails with
 // [core.ErrOverloaded] while appends of the former machine are in flight.
 func (l *Leader[M]) Load(done func(error)) {
 	l.mu.Lock()
@@ -180,9 +180,9 @@ func (l *Leader[M]) Load(done func(error)) {
 
 // read reads the topic into a new machine, unless the barrier has failed. If the term ends in the meantime, the machine may
 // lack records, but is never valid.
-func (l *Leader[M]) read(term uint64, barrier error) {
-	if barrier != nil {
-		l.finishLoad(nil, barrier)
+func (l *Leader[M]) read(term uint64, readIndex error) {
+	if readIndex != nil {
+		l.finishLoad(nil, readIndex)
 		return
 	}
 	m := l.newMachine()
@@ -221,7 +221,7 @@ func (l *Leader[M]) Peek(look func(m M, now time.Time) error) error {
 func (l *Leader[M]) Read(look func(m M, now time.Time), done func(error)) error {
 	return l.Peek(func(m M, now time.Time) error {
 		look(m, now)
-		l.submit(l.current, Change{Answers: []func(error){done}})
+		l.submit(l.current, Change{Responses: []func(error){done}})
 		return nil
 	})
 }
@@ -248,10 +248,10 @@ func (l *Leader[M]) write(decide func(m M, now time.Time) Change, ignored error)
 // submit applies and appends a change, and arranges for its answers. The caller holds l.mu.
 func (l *Leader[M]) submit(i *instance[M], c Change) {
 	if len(c.Records)+len(c.Control) == 0 {
-		l.confirm(i, c.Answers)
+		l.confirm(i, c.Responses)
 		return
 	}
-	o := &outcome{waiting: c.Answers}
+	o := &outcome{waiting: c.Responses}
 	i.last = o
 	l.inFlight.Add(1)
 	done := func(err error) {
@@ -280,8 +280,8 @@ func (l *Leader[M]) submit(i *instance[M], c Change) {
 }
 
 // confirm calls answers when the machine's changes so far are committed, and a majority has confirmed the term.
-func (l *Leader[M]) confirm(i *instance[M], answers []func(error)) {
-	if len(answers) == 0 {
+func (l *Leader[M]) confirm(i *instance[M], responses []func(error)) {
+	if len(responses) == 0 {
 		return
 	}
 	last := i.last
@@ -292,7 +292,7 @@ func (l *Leader[M]) confirm(i *instance[M], answers []func(error)) {
 		if !l.valid(i) {
 			err = errDropped
 		}
-		for _, answer := range answers {
+		for _, answer := range responses {
 			last.await(func(failed error) { answer(cmp.Or(err, failed)) })
 		}
 	}
@@ -300,7 +300,7 @@ func (l *Leader[M]) confirm(i *instance[M], answers []func(error)) {
 		confirmed(nil)
 		return
 	}
-	l.node.Barrier(confirmed)
+	l.node.ReadIndex(confirmed)
 }
 
 // outcome is the result of an append. It has its own lock, so that the node never waits for the machine.

@@ -28,19 +28,21 @@ func (c *counter) Close()                { c.closed = true }
 // manualNode has an empty topic, and leaves it to the test to complete barriers and appends.
 type manualNode struct {
 	*Leader[*counter]
-	term, end         uint64
-	refusal           error
-	barriers, appends []func(error)
-	drained           func(error)
-	read              func()
-	ends              []uint64 // that the appends have required
+	term, end                  uint64
+	refusal                    error
+	readIndexRequests, appends []func(error)
+	drained                    func(error)
+	read                       func()
+	ends                       []uint64 // that the appends have required
 }
 
-func (n *manualNode) Now() time.Time           { return time.Time{} }
-func (n *manualNode) Term() uint64             { return n.term }
-func (n *manualNode) Refusal() error           { return n.refusal }
-func (n *manualNode) Drain(done func(error))   { n.drained = done }
-func (n *manualNode) Barrier(done func(error)) { n.barriers = append(n.barriers, done) }
+func (n *manualNode) Now() time.Time         { return time.Time{} }
+func (n *manualNode) Term() uint64           { return n.term }
+func (n *manualNode) Refusal() error         { return n.refusal }
+func (n *manualNode) Drain(done func(error)) { n.drained = done }
+func (n *manualNode) ReadIndex(done func(error)) {
+	n.readIndexRequests = append(n.readIndexRequests, done)
+}
 
 func (n *manualNode) Read(_ func(*storage.Record) error, done func(uint64, error)) {
 	n.read = func() { done(n.end, nil) }
@@ -80,7 +82,7 @@ func (n *manualNode) reload(t *testing.T) {
 func (n *manualNode) write(t *testing.T) *error {
 	result, done := answer()
 	require.NoError(t, n.Write(func(*counter, time.Time) Change {
-		return Change{Records: make([]storage.Record, 2), Answers: []func(error){done}}
+		return Change{Records: make([]storage.Record, 2), Responses: []func(error){done}}
 	}))
 	return result
 }
@@ -96,7 +98,7 @@ func TestChangesPipeline(t *testing.T) {
 	first, second, read := n.write(t), n.write(t), n.look(t)
 	require.Equal(t, 4, m.records)
 	require.Equal(t, []uint64{0, 2}, n.ends)
-	n.barriers[0](nil)
+	n.readIndexRequests[0](nil)
 	n.appends[0](nil)
 	require.Equal(t, []error{nil, errWaiting, errWaiting}, []error{*first, *second, *read})
 	n.appends[1](nil)
@@ -107,7 +109,7 @@ func TestChangesPipeline(t *testing.T) {
 func TestFailedAppendFailsLaterChanges(t *testing.T) {
 	n, m := load(t)
 	first, second, read := n.write(t), n.write(t), n.look(t)
-	n.barriers[0](nil)
+	n.readIndexRequests[0](nil)
 	n.appends[0](core.ErrReplicationTimeout)
 	n.appends[1](nil)
 	require.Equal(t, []error{core.ErrReplicationTimeout, errDropped, errDropped}, []error{*first, *second, *read})
@@ -119,7 +121,7 @@ func TestMachineEndsWithItsTerm(t *testing.T) {
 	n, m := load(t)
 	read := n.look(t)
 	n.term = 3
-	n.barriers[0](nil)
+	n.readIndexRequests[0](nil)
 	require.Equal(t, errDropped, *read)
 	require.ErrorIs(t, n.Write((*counter).Tick), core.ErrNotLeader)
 	require.True(t, m.closed)
@@ -130,7 +132,7 @@ func TestKnownRefusalKeepsTheMachine(t *testing.T) {
 	n.refusal = core.ErrDiskFull
 	require.Equal(t, core.ErrDiskFull, n.Write((*counter).Tick))
 	read := n.look(t)
-	n.barriers[0](nil)
+	n.readIndexRequests[0](nil)
 	require.NoError(t, *read)
 	require.False(t, m.closed)
 }

@@ -31,7 +31,7 @@ type Replica interface {
 	Catalog() *catalog.Reader
 	Partitions() partition.Reader
 	Damaged(*storage.CorruptionError)
-	Barrier(context.Context) (end uint64, err error)
+	ReadIndex(context.Context) (end uint64, err error)
 	Drain(context.Context) error
 	ChangeTopics(context.Context, []catalog.Change) (refused []error, err error)
 	Append(context.Context, *core.Append) error
@@ -111,7 +111,7 @@ func (r *Runner[M]) write(ctx context.Context, ignored error, decide func(m M, n
 	done := make(result, 1)
 	err := r.begin(ctx, ignored, func(m M, now time.Time) (c Change) {
 		c, refused = decide(m, now)
-		c.Answers = append(c.Answers, done.set)
+		c.Responses = append(c.Responses, done.set)
 		return c
 	})
 	if err != nil {
@@ -163,9 +163,9 @@ type topicNode struct {
 	freed    chan struct{} // has a token when an append has ended
 }
 
-func (n *topicNode) Barrier(done func(error)) {
+func (n *topicNode) ReadIndex(done func(error)) {
 	n.Go(&n.tasks, func() {
-		_, err := n.Replica.Barrier(n.ctx)
+		_, err := n.Replica.ReadIndex(n.ctx)
 		done(err)
 	})
 }

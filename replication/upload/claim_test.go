@@ -215,8 +215,8 @@ func TestRollbackAfterCleaning(t *testing.T) {
 		for range 10 {
 			rolledBack.appendRecord()
 		}
-		require.NoError(t, rolledBack.log.Reset(rolledBack.log.LastPlace(), rolledBack.log.State()))
-		_, err := rolledBack.log.PlaceAfter(s.committed())
+		require.NoError(t, rolledBack.log.Reset(rolledBack.log.LastPosition(), rolledBack.log.State()))
+		_, err := rolledBack.log.PositionAfter(s.committed())
 		require.ErrorIs(t, err, storage.ErrNoEntry)
 		require.Greater(t, rolledBack.committed(), s.committed())
 		require.ErrorIs(t, rolledBack.Claim(t.Context(), true), errSuperseded)

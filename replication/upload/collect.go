@@ -58,10 +58,10 @@ func (u *Uploader) collectGarbage(ctx context.Context, p progress, listed reposi
 	if err != nil {
 		return err
 	}
-	if len(unknown) == 0 && !topics.Objects().NeedsSweep(p.window.oldest) {
+	if len(unknown) == 0 && !topics.Objects().NeedsGarbageCollection(p.window.oldest) {
 		return nil
 	}
-	entry := core.NewControl(catalog.Sweep(p.window.oldest)) // after this entry, no earlier request can still record an object
+	entry := core.NewControl(catalog.CollectGarbage(p.window.oldest)) // after this entry, no earlier request can still record an object
 	if err := u.o.Node.Append(ctx, entry); err != nil {
 		return err
 	}

@@ -46,12 +46,12 @@ func TestMoveCopiesWhatRestoresNeed(t *testing.T) {
 // A base backup from a boot with a slow clock looks older than all others.
 func TestSlowClockKeepsTheWindow(t *testing.T) {
 	s := startTiered(t)
-	first := s.contents().Bases[0].Name
+	first := s.contents().BaseBackups[0].Name
 	for _, s.clockError = range []time.Duration{-30 * day, 0} {
 		s.restart()
 		s.tierRecord()
 	}
-	require.Equal(t, first, s.contents().Bases[0].Name)
+	require.Equal(t, first, s.contents().BaseBackups[0].Name)
 }
 
 // Until the operator has put a manifest back, its segments and the pieces after it look unneeded.
@@ -62,15 +62,15 @@ func TestMissingManifestKeepsItsObjects(t *testing.T) {
 			s.appendRecord()
 			s.run(day)
 		}
-		bases := s.contents().Bases
-		lost := bases[len(bases)-3]
+		baseBackups := s.contents().BaseBackups
+		lost := baseBackups[len(baseBackups)-3]
 		manifest := s.bucket.objects[lost.Key()]
 		delete(s.bucket.objects, lost.Key())
 		s.run(day)
 		s.bucket.objects[lost.Key()] = manifest
-		plan, err := s.contents().Plan(repository.Point{Base: lost.Name})
+		plan, err := s.contents().Plan(repository.Point{BaseBackup: lost.Name})
 		require.NoError(t, err)
-		require.Equal(t, s.log.LastPlace(), plan.End)
+		require.Equal(t, s.log.LastPosition(), plan.End)
 	}
 }
 
@@ -109,15 +109,15 @@ func TestMissingObjectsAreCheckedAgain(t *testing.T) {
 func TestShorterKeepThanTheMajorityDeletesNothing(t *testing.T) {
 	s := startTiered(t)
 	s.othersKeepMore = true
-	first := s.contents().Bases[0].Name
+	first := s.contents().BaseBackups[0].Name
 	s.trimAll()
 	s.run(3 * DefaultKeep)
-	require.Equal(t, first, s.contents().Bases[0].Name)
+	require.Equal(t, first, s.contents().BaseBackups[0].Name)
 	require.Len(t, s.bucket.keys("tier/"), 1)
 
 	s.othersKeepMore = false
 	s.run(2 * DefaultKeep)
-	require.NotEqual(t, first, s.contents().Bases[0].Name)
+	require.NotEqual(t, first, s.contents().BaseBackups[0].Name)
 	require.Empty(t, s.bucket.keys("tier/"))
 }
 

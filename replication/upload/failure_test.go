@@ -71,7 +71,7 @@ func TestUnconfirmedLeaderDeletesNothing(t *testing.T) {
 		if resumed {
 			s.Ship(t.Context(), false)
 		}
-		s.barrier = func() error { return context.DeadlineExceeded }
+		s.readIndex = func() error { return context.DeadlineExceeded }
 		deletions := s.bucket.watch("delete ", nil)
 		s.settle()
 		require.Empty(t, *deletions)

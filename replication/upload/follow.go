@@ -65,6 +65,6 @@ func (u *Uploader) findClaim(ctx context.Context, s catalog.BucketState) (bool, 
 
 // isCurrent catches up with the leader, and reports whether this node still follows, and a claim is still the current one.
 func (u *Uploader) isCurrent(ctx context.Context, claim repository.Claim) bool {
-	_, err := u.o.Node.Barrier(ctx)
+	_, err := u.o.Node.ReadIndex(ctx)
 	return err == nil && u.o.Node.Term() == 0 && u.bucketState().Current == claim
 }

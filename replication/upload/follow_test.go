@@ -49,7 +49,7 @@ func TestLaggingFollowerReportsNoError(t *testing.T) {
 	f := leader.newFollower()
 	leader.restart()
 	leader.settle()
-	f.barrier = func() error {
+	f.readIndex = func() error {
 		f.core = leader.core
 		return nil
 	}

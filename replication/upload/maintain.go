@@ -19,8 +19,8 @@ const (
 	maxSurveyPause = 6 * time.Hour
 	// A survey makes a base if the newest one is older than surveysPerBase pauses. So there is one within a day.
 	surveysPerBase = 3
-	// basesPerSurvey bounds the bases that are made because the log has grown.
-	basesPerSurvey = 6
+	// baseBackupsPerSurvey bounds the bases that are made because the log has grown.
+	baseBackupsPerSurvey = 6
 	// clockWait is how long a new leader may have to wait for the clocks of its followers.
 	clockWait = 10 * time.Second
 )
@@ -75,7 +75,7 @@ func (u *Uploader) maintain(ctx context.Context, p progress) error {
 	pause := min(u.keep()/surveysPerKeep, maxSurveyPause)
 	surveyDue := m.contents == nil || m.wantedSurveys != p.wantedSurveys || u.o.Now()-m.surveyed >= u.surveyPause()
 	if !surveyDue && p.gap == 0 {
-		if u.o.Now()-m.based < pause/basesPerSurvey || log.Bytes-m.appended <= uint64(log.EntryBytes) {
+		if u.o.Now()-m.based < pause/baseBackupsPerSurvey || log.Bytes-m.appended <= uint64(log.EntryBytes) {
 			return nil
 		}
 		return u.writeBase(ctx, p, false)
@@ -130,9 +130,9 @@ func (u *Uploader) writeBaseIfDue(ctx context.Context, now time.Time, pause time
 	switch {
 	case p.term != u.maintainer.term:
 		return core.ErrNotLeader
-	case p.gap != 0, len(c.Bases) == 0, c.Interrupted(), c.Bases[len(c.Bases)-1].Err != nil:
+	case p.gap != 0, len(c.BaseBackups) == 0, c.Interrupted(), c.BaseBackups[len(c.BaseBackups)-1].Err != nil:
 		return u.writeBase(ctx, p, false)
-	case now.Sub(c.Bases[len(c.Bases)-1].Time).Abs() >= surveysPerBase*pause: // its time may be from a wrong clock
+	case now.Sub(c.BaseBackups[len(c.BaseBackups)-1].Time).Abs() >= surveysPerBase*pause: // its time may be from a wrong clock
 		return u.writeBase(ctx, p, true)
 	}
 	return nil
@@ -140,7 +140,7 @@ func (u *Uploader) writeBaseIfDue(ctx context.Context, now time.Time, pause time
 
 // survey reads the contents of the bucket, and checks that they are what the uploader expects.
 func (u *Uploader) survey(ctx context.Context, p progress) (repository.DamageMarkers, error) {
-	c, err := repository.Survey(ctx, u.o.Bucket, repository.Transfer{Parallel: u.concurrent(u.o.Parallel)})
+	c, err := repository.List(ctx, u.o.Bucket, repository.Transfer{Parallel: u.concurrent(u.o.Parallel)})
 	if err != nil {
 		return nil, err
 	}
@@ -192,7 +192,7 @@ func (u *Uploader) inTerm(term uint64, change func(p *progress)) {
 // complete base is that old.
 func firstNeeded(c *repository.Contents, since, now time.Time) int {
 	first := -1
-	for i, base := range c.Bases {
+	for i, base := range c.BaseBackups {
 		if base.Time.After(since) && !base.Time.After(now) {
 			break // a later base with an earlier time is from a wrong clock, as is a base from the future
 		}
@@ -201,14 +201,14 @@ func firstNeeded(c *repository.Contents, since, now time.Time) int {
 		}
 	}
 	if planted.Bug("base before window deleted") {
-		first = min(first+1, max(len(c.Bases)-1, 0))
+		first = min(first+1, max(len(c.BaseBackups)-1, 0))
 	}
 	return first
 }
 
 // oldestEnd returns the index at which the oldest base ends, or 0. A base with a damaged manifest does not count.
 func oldestEnd(c *repository.Contents) (index uint64) {
-	for _, base := range c.Bases {
+	for _, base := range c.BaseBackups {
 		if end := base.End.Index; end > 0 {
 			index = min(cmp.Or(index, end), end)
 		}
@@ -220,7 +220,7 @@ func oldestEnd(c *repository.Contents) (index uint64) {
 func (u *Uploader) describe(c *repository.Contents) {
 	var st Status
 	if ranges := c.Ranges(); len(ranges) > 0 {
-		st.OldestBase, st.NewestBase = ranges[0].Bases[0].Time, c.Bases[len(c.Bases)-1].Time
+		st.OldestBaseBackup, st.NewestBaseBackup = ranges[0].BaseBackups[0].Time, c.BaseBackups[len(c.BaseBackups)-1].Time
 	}
 	if problems := c.Problems(); len(problems) > 0 {
 		st.Damage = problems[0]
@@ -261,7 +261,7 @@ func (u *Uploader) writeBase(ctx context.Context, p progress, ifChanged bool) er
 		}
 		return snap.ReadAt(file, to, offset)
 	}}
-	base, sent, err := m.contents.WriteBase(ctx, source, repository.BaseOptions{
+	base, sent, err := m.contents.WriteBaseBackup(ctx, source, repository.BaseBackupOptions{
 		Transfer: u.transfer(u.o.Parallel/2, func(bytes int) { u.o.Pace(ctx, bytes) }),
 		Cluster:  p.cluster, Time: time.UnixMilli(high), Confirmed: p.confirmed.Index, IfChanged: ifChanged,
 		Confirm: func() error { return cmp.Or(u.checkClaims(ctx, p.tenure), u.confirm(ctx, p.term)) },
@@ -285,9 +285,9 @@ func (u *Uploader) writeBase(ctx context.Context, p progress, ifChanged bool) er
 	})
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	u.status.NewestBase = base.Time
-	if u.status.OldestBase.IsZero() {
-		u.status.OldestBase = base.Time
+	u.status.NewestBaseBackup = base.Time
+	if u.status.OldestBaseBackup.IsZero() {
+		u.status.OldestBaseBackup = base.Time
 	}
 	return nil
 }

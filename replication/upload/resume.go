@@ -24,7 +24,7 @@ type examination struct {
 	state  catalog.BucketState
 	claims claimListing
 	// end is the position up to which the bucket can restore, or zero. continues says that the log can be uploaded from there on.
-	end       storage.Place
+	end       storage.Position
 	continues bool
 	// superseded says that the bucket has entries or claims of another history that has uploaded to it.
 	superseded bool
@@ -157,7 +157,7 @@ func (u *Uploader) takeOver(ctx context.Context, e *examination) error {
 	_ = repository.DeleteClaims(ctx, u.o.Bucket, e.cluster, earlier)
 	next := e.end
 	if !e.continues {
-		next, err = u.o.Log.PlaceAfter(u.committed())
+		next, err = u.o.Log.PositionAfter(u.committed())
 		if err != nil {
 			return err
 		}
@@ -223,7 +223,7 @@ func (u *Uploader) checkNothingLost(ctx context.Context) error {
 }
 
 // findEnd returns the position up to which the bucket can restore, or zero, and whether pieces can follow it.
-func (u *Uploader) findEnd(ctx context.Context, t tenure) (end storage.Place, continues bool, err error) {
+func (u *Uploader) findEnd(ctx context.Context, t tenure) (end storage.Position, continues bool, err error) {
 	end, err = repository.Tail(ctx, u.o.Bucket, t.cluster)
 	if err != nil {
 		return end, false, err
@@ -236,7 +236,7 @@ func (u *Uploader) findEnd(ctx context.Context, t tenure) (end storage.Place, co
 }
 
 // continues reports whether pieces can follow the end of the bucket, which is zero if it has none.
-func (u *Uploader) continues(ctx context.Context, term uint64, end storage.Place) (bool, error) {
+func (u *Uploader) continues(ctx context.Context, term uint64, end storage.Position) (bool, error) {
 	if end.Index == 0 {
 		return false, nil
 	}
@@ -248,14 +248,14 @@ func (u *Uploader) continues(ctx context.Context, term uint64, end storage.Place
 
 // has reports whether the log can continue after a position of the bucket. The node must have confirmed that it leads since it read the
 // position. The error is errSuperseded if the log has never had the position.
-func (u *Uploader) has(p storage.Place) (bool, error) {
+func (u *Uploader) has(p storage.Position) (bool, error) {
 	s := u.bucketState()
 	// This comparison still works after the log has cleaned the entry.
 	outlastsTerm := p.Term <= s.Term && s.NextTermIndex > 0 && p.Index >= s.NextTermIndex
 	if outlastsTerm || p.Index > u.committed() {
 		return false, errSuperseded
 	}
-	own, err := u.o.Log.PlaceAfter(p.Index)
+	own, err := u.o.Log.PositionAfter(p.Index)
 	switch {
 	case errors.Is(err, storage.ErrNoEntry):
 		return false, nil
@@ -269,8 +269,8 @@ func (u *Uploader) has(p storage.Place) (bool, error) {
 
 // surveyEnd returns the end of the oldest range that pieces can follow, because a base may be ahead of the pieces. If they cannot
 // follow the newest range, it returns the end of that range, or the zero place.
-func (u *Uploader) surveyEnd(ctx context.Context, term uint64) (end storage.Place, continues bool, err error) {
-	c, err := repository.Survey(ctx, u.o.Bucket, repository.Transfer{Parallel: u.concurrent(u.o.Parallel)})
+func (u *Uploader) surveyEnd(ctx context.Context, term uint64) (end storage.Position, continues bool, err error) {
+	c, err := repository.List(ctx, u.o.Bucket, repository.Transfer{Parallel: u.concurrent(u.o.Parallel)})
 	if err != nil {
 		return end, false, err
 	}
@@ -286,10 +286,10 @@ func (u *Uploader) surveyEnd(ctx context.Context, term uint64) (end storage.Plac
 	return end, true, nil
 }
 
-func endOf(c *repository.Contents) storage.Place {
+func endOf(c *repository.Contents) storage.Position {
 	ranges := c.Ranges()
 	if len(ranges) == 0 {
-		return storage.Place{}
+		return storage.Position{}
 	}
 	return ranges[len(ranges)-1].End
 }

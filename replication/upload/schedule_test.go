@@ -94,7 +94,7 @@ func TestNewLeaderWaitsForClocksBeforeItWarns(t *testing.T) {
 	s.knowsNoTime = false
 	s.settle()
 	require.NoError(t, s.Status().Err)
-	require.Equal(t, s.contents().Bases[0].Time, s.Status().OldestBase)
+	require.Equal(t, s.contents().BaseBackups[0].Time, s.Status().OldestBaseBackup)
 }
 
 // Once more bytes were appended since the last base backup than the log has, restoring from a new one is cheaper than replaying them.
@@ -104,7 +104,7 @@ func TestBaseAfterTheLogHasTurnedOver(t *testing.T) {
 	for excess := range 2 {
 		s.maintainer.appended = log.Bytes - uint64(log.EntryBytes) - uint64(excess)
 		s.run(2 * time.Hour)
-		require.Len(t, s.contents().Bases, 1+excess)
+		require.Len(t, s.contents().BaseBackups, 1+excess)
 	}
 }
 

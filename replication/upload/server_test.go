@@ -157,7 +157,7 @@ type server struct {
 	knowsNoTime    bool
 	follows        bool         // it behaves like a follower that has the same log
 	sawClaim       uint64       // its last report as a follower
-	barrier        func() error // if set, it is called when the server catches up with the leader
+	readIndex      func() error // if set, it is called when the server catches up with the leader
 }
 
 func (s *server) Catalog() *catalog.Reader { return s.core.Catalog() }
@@ -177,11 +177,11 @@ func (s *server) Term() uint64 {
 	return s.core.BasicStatus().Term
 }
 
-func (s *server) Barrier(context.Context) (uint64, error) {
-	if s.barrier == nil {
+func (s *server) ReadIndex(context.Context) (uint64, error) {
+	if s.readIndex == nil {
 		return 0, nil
 	}
-	return 0, s.barrier()
+	return 0, s.readIndex()
 }
 
 func (s *server) Clocks(context.Context) (low, high int64) {
@@ -292,7 +292,7 @@ func (s *server) tierRecord() {
 	require.Equal(s.t, s.log.EndOffset(), s.tieredEnd())
 	plan, err := s.contents().Plan(repository.Point{})
 	require.NoError(s.t, err)
-	require.Equal(s.t, s.log.LastPlace(), plan.End)
+	require.Equal(s.t, s.log.LastPosition(), plan.End)
 }
 
 func (s *server) tieredEnd() uint64 {
@@ -320,7 +320,7 @@ func (s *server) requireRefusal(want error) {
 }
 
 func (s *server) contents() *repository.Contents {
-	c, err := repository.Survey(s.t.Context(), s.bucket, repository.Transfer{})
+	c, err := repository.List(s.t.Context(), s.bucket, repository.Transfer{})
 	require.NoError(s.t, err)
 	return c
 }

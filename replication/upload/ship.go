@@ -22,14 +22,14 @@ const (
 
 // shipper is the state of [Uploader.Ship].
 type shipper struct {
-	retry      time.Duration // no attempt before this time
-	failed     bool          // the last attempt has failed
-	appended   uint64        // the log's Metrics.Bytes at progress.shipped
-	pieceTime  time.Duration // when the last pieces were cut
-	pacedUntil time.Duration // the upload in progress hurries from then on
-	head       storage.Place // that the last head of this term confirms
-	headTime   time.Duration // when it was written
-	lastPiece  string        // the key of the last uploaded piece; empty if there is none, or it is gone
+	retry               time.Duration    // no attempt before this time
+	failed              bool             // the last attempt has failed
+	appended            uint64           // the log's Metrics.Bytes at progress.shipped
+	archivedSegmentTime time.Duration    // when the last pieces were cut
+	pacedUntil          time.Duration    // the upload in progress hurries from then on
+	head                storage.Position // that the last head of this term confirms
+	headTime            time.Duration    // when it was written
+	lastArchivedSegment string           // the key of the last uploaded piece; empty if there is none, or it is gone
 }
 
 // Ship uploads new entries if it is time to. flush makes it upload all committed entries and the head now, for a node that stops.
@@ -66,7 +66,7 @@ func (u *Uploader) attempt(ctx context.Context, flush bool) {
 		flush = true
 		err = u.resume(ctx)
 	case u.o.Now()-p.checkedAt >= checkIntervals*u.o.Interval:
-		err = cmp.Or(u.checkClaims(ctx, p.tenure), u.checkLastPiece(ctx))
+		err = cmp.Or(u.checkClaims(ctx, p.tenure), u.checkLastArchivedSegment(ctx))
 	}
 	if err == nil {
 		err = u.ship(ctx, flush || u.shipper.failed)
@@ -87,7 +87,7 @@ func (u *Uploader) ship(ctx context.Context, flush bool) error {
 	now, appended, end := u.o.Now(), u.o.Log.Metrics().Bytes, u.committed()
 	pause := u.o.Interval * 2 / 3 // the rest is for the upload, or for an election
 	resting := p.next.Index >= end
-	due := flush || now-p.shipped >= pause || appended-s.appended >= uint64(u.o.PieceBytes)
+	due := flush || now-p.shipped >= pause || appended-s.appended >= uint64(u.o.ArchivedSegmentBytes)
 	if !resting && !due {
 		return nil
 	}
@@ -99,12 +99,12 @@ func (u *Uploader) ship(ctx context.Context, flush bool) error {
 		if err := u.shipUpTo(ctx, end); err != nil {
 			return err
 		}
-		s.pieceTime = now
+		s.archivedSegmentTime = now
 	}
 	s.appended = appended
 	u.update(func(p *progress) { p.shipped = now })
 	p = u.load()
-	headDue := flush || s.head.Index == 0 || now-s.pieceTime >= 2*pause || now-s.headTime >= headIntervals*u.o.Interval
+	headDue := flush || s.head.Index == 0 || now-s.archivedSegmentTime >= 2*pause || now-s.headTime >= headIntervals*u.o.Interval
 	if p.confirmed == s.head || !headDue {
 		return nil
 	}
@@ -139,16 +139,16 @@ func (u *Uploader) shipUpTo(ctx context.Context, end uint64) error {
 	return nil
 }
 
-// checkLastPiece asks for a survey if the last piece is gone. It may just have expired. But if a recent copy has replaced the bucket, or the
+// checkLastArchivedSegment asks for a survey if the last piece is gone. It may just have expired. But if a recent copy has replaced the bucket, or the
 // piece has gone to a mount point, the later pieces cannot be restored until there is a new base.
-func (u *Uploader) checkLastPiece(ctx context.Context) error {
+func (u *Uploader) checkLastArchivedSegment(ctx context.Context) error {
 	s := &u.shipper
-	if s.lastPiece == "" {
+	if s.lastArchivedSegment == "" {
 		return nil
 	}
-	found, err := repository.Exists(ctx, u.o.Bucket, s.lastPiece)
+	found, err := repository.Exists(ctx, u.o.Bucket, s.lastArchivedSegment)
 	if err == nil && !found {
-		s.lastPiece = ""
+		s.lastArchivedSegment = ""
 		u.update(func(p *progress) { p.wantedSurveys++ })
 	}
 	return err
@@ -172,7 +172,7 @@ func (u *Uploader) skipCleaned(ctx context.Context) error {
 		u.advance(archived)
 		return nil
 	}
-	next, err := u.o.Log.PlaceAfter(u.committed())
+	next, err := u.o.Log.PositionAfter(u.committed())
 	if err != nil {
 		return err
 	}
@@ -191,7 +191,7 @@ func (u *Uploader) shipRound(ctx context.Context, end uint64, count int) error {
 	if err := u.checkCurrentClaim(ctx, p.tenure); err != nil {
 		return err
 	}
-	if err := u.checkLastPiece(ctx); err != nil {
+	if err := u.checkLastArchivedSegment(ctx); err != nil {
 		return err
 	}
 	pace := func(bytes int) { // a burst would delay appends, but the interval comes first
@@ -201,7 +201,7 @@ func (u *Uploader) shipRound(ctx context.Context, end uint64, count int) error {
 	}
 	var uploads []repository.Upload
 	for after := p.next.Index; after < end && len(uploads) < count; {
-		entries, err := u.o.Log.Excerpt(after, end, u.o.PieceBytes, func(bytes int) { pace(bytes / verifyShare) })
+		entries, err := u.o.Log.Excerpt(after, end, u.o.ArchivedSegmentBytes, func(bytes int) { pace(bytes / verifyShare) })
 		if err != nil && len(uploads) > 0 {
 			break // the next round gets the error
 		}
@@ -209,7 +209,7 @@ func (u *Uploader) shipRound(ctx context.Context, end uint64, count int) error {
 			return err
 		}
 		defer entries.Release()
-		piece := repository.Piece{Cluster: p.cluster, Confirmed: p.confirmed.Index}
+		piece := repository.ArchivedSegment{Cluster: p.cluster, Confirmed: p.confirmed.Index}
 		err = entries.VisitControl(func(_ uint64, body []byte) {
 			if clock, ok := catalog.ParseClockEntry(body); ok {
 				piece.Passed = max(clock.Earliest, 0)
@@ -219,9 +219,9 @@ func (u *Uploader) shipRound(ctx context.Context, end uint64, count int) error {
 		if err != nil {
 			return err
 		}
-		uploads, after = append(uploads, repository.Upload{Piece: piece, Entries: entries}), entries.Last.Index
+		uploads, after = append(uploads, repository.Upload{ArchivedSegment: piece, Entries: entries}), entries.Last.Index
 	}
-	stored, err := repository.WritePieces(ctx, u.o.Bucket, uploads, u.transfer(count, pace))
+	stored, err := repository.WriteArchivedSegments(ctx, u.o.Bucket, uploads, u.transfer(count, pace))
 	if planted.Bug("failed piece counts") {
 		stored = len(uploads)
 	}
@@ -229,14 +229,14 @@ func (u *Uploader) shipRound(ctx context.Context, end uint64, count int) error {
 		u.stored.Add(piece.Entries.Size())
 	}
 	if stored > 0 {
-		u.shipper.lastPiece = uploads[stored-1].Key()
+		u.shipper.lastArchivedSegment = uploads[stored-1].Key()
 		u.advance(uploads[stored-1].Entries.Last)
 	}
 	return err
 }
 
 // advance records that the bucket has the entries up to a position.
-func (u *Uploader) advance(to storage.Place) {
+func (u *Uploader) advance(to storage.Position) {
 	u.update(func(p *progress) {
 		p.next = to
 		if p.gap == 0 && to.Index > p.confirmed.Index {

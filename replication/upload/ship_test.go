@@ -24,8 +24,8 @@ func TestNewLeaderFillsGapBeforeBase(t *testing.T) {
 		s.appendRecord()
 		snap, err := s.log.Snapshot(core.BackupState)
 		require.NoError(t, err)
-		_, _, err = s.contents().WriteBase(t.Context(), repository.Source{Files: snap.Files(), ReadAt: snap.ReadAt},
-			repository.BaseOptions{Cluster: s.cluster(), Time: s.clock.now()})
+		_, _, err = s.contents().WriteBaseBackup(t.Context(), repository.Source{Files: snap.Files(), ReadAt: snap.ReadAt},
+			repository.BaseBackupOptions{Cluster: s.cluster(), Time: s.clock.now()})
 		require.NoError(t, err)
 		snap.Release()
 	}
@@ -36,7 +36,7 @@ func TestNewLeaderFillsGapBeforeBase(t *testing.T) {
 	require.NoError(t, s.Status().Err)
 	ranges := s.contents().Ranges()
 	require.Len(t, ranges, 1)
-	require.Equal(t, s.log.LastPlace(), ranges[0].End)
+	require.Equal(t, s.log.LastPosition(), ranges[0].End)
 }
 
 // The stored size used to change only with a survey, every six hours.
@@ -67,7 +67,7 @@ func TestBucketReplacedByRecentCopy(t *testing.T) {
 		s.settle()
 		plan, err := s.contents().Plan(repository.Point{})
 		require.NoError(t, err)
-		require.Equal(t, s.log.LastPlace(), plan.End)
+		require.Equal(t, s.log.LastPosition(), plan.End)
 	}
 }
 
@@ -102,14 +102,14 @@ func TestOutdatedHeadLeavesNoGap(t *testing.T) {
 	require.Empty(t, s.contents().Problems())
 	ranges := s.contents().Ranges()
 	require.Len(t, ranges, 1)
-	require.Equal(t, s.log.LastPlace(), ranges[0].End)
+	require.Equal(t, s.log.LastPosition(), ranges[0].End)
 }
 
 // The archived segments have the times of their clock entries, so that a restore need not download the later ones.
 func TestRestoreToTimeSkipsLaterArchive(t *testing.T) {
 	s := startArchiving(t)
 	point := repository.Point{Time: s.clock.now()}
-	var ends []storage.Place
+	var ends []storage.Position
 	for range 2 {
 		s.clock.elapsed += time.Second
 		now := s.clock.now().UnixMilli()

@@ -35,8 +35,8 @@ const (
 const (
 	// maxHold is the longest time that cleaning waits for an upload.
 	maxHold = 6 * time.Hour
-	// MaxPieceBytes is the default of Options.PieceBytes, and the most that is useful.
-	MaxPieceBytes = 64 << 20
+	// MaxArchivedSegmentBytes is the default of Options.ArchivedSegmentBytes, and the most that is useful.
+	MaxArchivedSegmentBytes = 64 << 20
 )
 
 // Config says where a backup is, and how it is kept.
@@ -58,7 +58,7 @@ func (c Config) Buckets() []bucket.Bucket { return append([]bucket.Bucket{c.Buck
 // Node has the methods of replication.Node that an uploader needs.
 type Node interface {
 	Term() uint64
-	Barrier(ctx context.Context) (uint64, error)
+	ReadIndex(ctx context.Context) (uint64, error)
 	Clocks(ctx context.Context) (low, high int64)
 	Catalog() *catalog.Reader
 	DiskTight() bool
@@ -86,8 +86,8 @@ type Options struct {
 	Parallel int
 	// Serial makes the requests of parallel uploads one after the other, without goroutines. It is for simulations.
 	Serial bool
-	// PieceBytes is the size of entries at which a piece is full. Default: 64 MiB.
-	PieceBytes int
+	// ArchivedSegmentBytes is the size of entries at which a piece is full. Default: 64 MiB.
+	ArchivedSegmentBytes int
 	// Pace, if set, is called with the bytes that were sent, except for pieces that are late. It may wait until ctx ends, to spread the load.
 	Pace   func(ctx context.Context, bytes int)
 	Tier   TierOptions
@@ -122,11 +122,11 @@ type progress struct {
 	resumed   bool
 	checkedAt time.Duration
 	// Pieces have the entries up to next. All entries that were committed at the time shipped come before it.
-	next    storage.Place
+	next    storage.Position
 	shipped time.Duration
 	// A restore reaches confirmed. While no base leads to the newest pieces, gap is not 0: it counts such events. gapSince is then
 	// the time at which the oldest entry that cannot be restored may have been committed.
-	confirmed storage.Place
+	confirmed storage.Position
 	gap       uint64
 	gapSince  time.Duration
 	gaps      uint64 // the last value of gap
@@ -176,7 +176,7 @@ func New(o Options) *Uploader {
 	o.Interval, o.Keep = cmp.Or(o.Interval, DefaultInterval), cmp.Or(o.Keep, DefaultKeep)
 	o.ScrubInterval = cmp.Or(o.ScrubInterval, DefaultScrubInterval)
 	o.Tier.ManyObjects = cmp.Or(o.Tier.ManyObjects, defaultManyObjects)
-	o.Parallel, o.PieceBytes = max(o.Parallel, 1), cmp.Or(o.PieceBytes, MaxPieceBytes)
+	o.Parallel, o.ArchivedSegmentBytes = max(o.Parallel, 1), cmp.Or(o.ArchivedSegmentBytes, MaxArchivedSegmentBytes)
 	if o.Pace == nil {
 		o.Pace = func(context.Context, int) {}
 	}
@@ -207,9 +207,9 @@ type Status struct {
 	// Lag is an upper bound for the age of the oldest committed entry that cannot be restored, or 0. It counts at most from the election.
 	Lag time.Duration
 	// Confirmed is the place up to which a restore reaches. It is zero while that is unknown.
-	Confirmed storage.Place
-	// NeedsBase says that a restore cannot reach the newest entries before a new base is complete.
-	NeedsBase bool
+	Confirmed storage.Position
+	// NeedsBaseBackup says that a restore cannot reach the newest entries before a new base is complete.
+	NeedsBaseBackup bool
 	// HoldsCleaning says that a late upload keeps the members from cleaning. HoldsRemoved says that a base keeps removed files on the disk.
 	HoldsCleaning, HoldsRemoved bool
 	// Err is the error of the last attempt to upload pieces, or else to maintain the bases, or to scrub.
@@ -217,10 +217,10 @@ type Status struct {
 	// Refused says that Err lasts until an operator acts: this is the wrong bucket, or it has another cluster, history or version.
 	Refused bool
 
-	// OldestBase and NewestBase are times of bases; zero if none is known. Stored is the size of all objects, in bytes: what the
+	// OldestBaseBackup and NewestBaseBackup are times of bases; zero if none is known. Stored is the size of all objects, in bytes: what the
 	// last survey has found, and what this leader has uploaded since.
-	OldestBase, NewestBase time.Time
-	Stored                 int64
+	OldestBaseBackup, NewestBaseBackup time.Time
+	Stored                             int64
 	// Damage is the first problem that the last survey has found in the bucket.
 	Damage error
 
@@ -246,7 +246,7 @@ func (u *Uploader) Status() Status {
 	if !isRefusal(err) { // a saved conflict also shows while the bucket is down
 		err = cmp.Or(conflictErrors[u.bucketState().Conflict], err)
 	}
-	st.Leading, st.Confirmed, st.NeedsBase, st.Err = true, p.confirmed, p.gap != 0, err
+	st.Leading, st.Confirmed, st.NeedsBaseBackup, st.Err = true, p.confirmed, p.gap != 0, err
 	st.Refused, st.Tier = isRefusal(err), p.tier
 	if p.tierDue != nil {
 		st.Tier.Lag = u.o.Now() - *p.tierDue
@@ -319,7 +319,7 @@ func (u *Uploader) sync() error {
 
 // confirm returns nil if the node has led in a term at some time during the call. Its log then has all entries that were committed before.
 func (u *Uploader) confirm(ctx context.Context, term uint64) error {
-	if _, err := u.o.Node.Barrier(ctx); err != nil {
+	if _, err := u.o.Node.ReadIndex(ctx); err != nil {
 		return fmt.Errorf("%w: %w", core.ErrNotLeader, err)
 	}
 	if u.o.Node.Term() != term {

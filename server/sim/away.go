@@ -56,7 +56,7 @@ func (w *world) spareFollower(rng *stream) *node {
 // messages of repairs and state transfers. It is therefore away, but still sends and receives segments, with its old watermarks.
 func (w *world) missesRaft(m *core.Message) bool {
 	switch m.Kind {
-	case core.KindFetch, core.KindEntries, core.KindCopy, core.KindStored:
+	case core.KindFetch, core.KindEntries, core.KindStateTransfer, core.KindStored:
 		return false
 	}
 	return w.nodes[m.From-1].lagging || w.nodes[m.To-1].lagging

@@ -20,10 +20,10 @@ import (
 
 // bucketPlan is what a seed draws for its bucket. A frequency of 0 means never.
 type bucketPlan struct {
-	interval, keep       time.Duration
-	parallel, pieceBytes int
-	errors, slow, deaths int           // one in n requests fails, takes seconds, or ends the process of its sender
-	outages              time.Duration // mean time between them
+	interval, keep                 time.Duration
+	parallel, archivedSegmentBytes int
+	errors, slow, deaths           int           // one in n requests fails, takes seconds, or ends the process of its sender
+	outages                        time.Duration // mean time between them
 	tierPlan
 	mistakePlan
 }
@@ -72,7 +72,7 @@ func (w *world) drawBucketPlan() bucketPlan {
 	r := w.stream("plan of the bucket")
 	return bucketPlan{
 		interval: pick(r, 1500*time.Millisecond, 3*time.Second), keep: pick(r, 4*time.Second, 8*time.Second, 16*time.Second),
-		parallel: pick(r, 1, 4), pieceBytes: pick(r, 3000, 20_000, 1<<20),
+		parallel: pick(r, 1, 4), archivedSegmentBytes: pick(r, 3000, 20_000, 1<<20),
 		errors: pick(r, 0, 15, 50, 200), slow: pick(r, 0, 0, 50, 300), deaths: pick(r, 0, 0, 50, 300), outages: pick(r, 0, 15*time.Second),
 		mistakePlan: w.drawMistakePlan(),
 	}
@@ -134,10 +134,10 @@ func (b *bucketService) checkObject(key string, data []byte) {
 		return
 	case dir == "base":
 		b.checkChange(key)
-		b.stats.Bases++
+		b.stats.BaseBackups++
 		return
 	case dir == "log":
-		b.stats.Pieces++
+		b.stats.ArchivedSegments++
 	}
 	const checksumBytes = 9
 	size := int64(len(data) - checksumBytes)
@@ -155,7 +155,7 @@ func (b *bucketService) checkObject(key string, data []byte) {
 }
 
 func segmentName(first uint64) string {
-	return (&storage.Excerpt{Before: storage.Place{Index: first - 1}}).Name()
+	return (&storage.Excerpt{Before: storage.Position{Index: first - 1}}).Name()
 }
 
 // checkStatus records what the newest leader reports as restorable.
@@ -167,7 +167,7 @@ func (n *node) checkStatus() {
 	if !s.Leading || n.leaders[n.core.BasicStatus().Term+1] != 0 || n.core.BasicStatus().Term < n.places[n.lastCommitted].Term {
 		return
 	}
-	if b.firstConfirmed == 0 && !s.NeedsBase { // the first base can arrive after the next leader has begun without it
+	if b.firstConfirmed == 0 && !s.NeedsBaseBackup { // the first base can arrive after the next leader has begun without it
 		b.firstConfirmed = s.Confirmed.Index
 	}
 	b.confirmed = max(b.confirmed, s.Confirmed.Index)
@@ -177,7 +177,7 @@ func (n *node) checkStatus() {
 }
 
 func (b *bucketService) survey(objects store) *repository.Contents {
-	c, err := repository.Survey(context.Background(), objects, repository.Transfer{})
+	c, err := repository.List(context.Background(), objects, repository.Transfer{})
 	if err != nil {
 		b.violated("survey: %v", err)
 	}
@@ -200,20 +200,20 @@ func (b *bucketService) checkContents() *repository.Contents {
 	if b.damaged {
 		return c
 	}
-	if end, err := reach(c); end < b.confirmed || err != nil && len(c.Bases) > 0 {
+	if end, err := reach(c); end < b.confirmed || err != nil && len(c.BaseBackups) > 0 {
 		b.violated("entry %d was confirmed, but a restore reaches entry %d: %v", b.confirmed, end, err)
 	}
 	ranges := c.Ranges()
 	b.checkWindow(ranges)
 	if len(ranges) > 0 {
-		b.checkKept(max(b.window, ranges[0].Bases[0].End.Index))
+		b.checkKept(max(b.window, ranges[0].BaseBackups[0].End.Index))
 	}
 	if b.confirmed == 0 || b.gap {
 		return c
 	}
 	// Before the first confirmation, each leader may begin at its own end. After the last one, a base may be ahead of the pieces.
 	// Before the window, a delayed manifest can bring back an old base after the pieces that followed it were deleted.
-	first := max(b.firstConfirmed, ranges[0].Bases[0].End.Index, b.window)
+	first := max(b.firstConfirmed, ranges[0].BaseBackups[0].End.Index, b.window)
 	if first < b.confirmed && !covers(ranges, first, b.confirmed) {
 		if !b.expired {
 			b.violated("the bucket has a gap between the entries %d and %d, although no hold has expired", first, b.confirmed)
@@ -227,9 +227,9 @@ func (b *bucketService) checkContents() *repository.Contents {
 // checkWindow checks that all entries that were restorable still are, from the newest base before the window on.
 func (b *bucketService) checkWindow(ranges []repository.Range) {
 	for _, r := range ranges {
-		first := r.Bases[0].End.Index
+		first := r.BaseBackups[0].End.Index
 		b.restorable[first] = max(b.restorable[first], r.End.Index)
-		for _, base := range r.Bases {
+		for _, base := range r.BaseBackups {
 			if at, seen := b.baseTimes[base.End.Index]; !seen || base.Time.Before(at) {
 				b.baseTimes[base.End.Index] = base.Time
 			}
@@ -250,7 +250,7 @@ func (b *bucketService) checkWindow(ranges []repository.Range) {
 
 // covers reports whether a restore can end after each entry from first to last.
 func covers(ranges []repository.Range, first, last uint64) bool {
-	return slices.ContainsFunc(ranges, func(r repository.Range) bool { return r.Bases[0].End.Index <= first && last <= r.End.Index })
+	return slices.ContainsFunc(ranges, func(r repository.Range) bool { return r.BaseBackups[0].End.Index <= first && last <= r.End.Index })
 }
 
 // wallTime returns the time that a correct clock shows.
@@ -265,7 +265,7 @@ func (b *bucketService) await(what string, done func(c *repository.Contents, s u
 			s = leader.uploader.Status()
 		}
 		c := b.checkContents()
-		if len(c.Bases) == 0 { // a late request may have left its head
+		if len(c.BaseBackups) == 0 { // a late request may have left its head
 			b.evict()
 		}
 		if s.Leading && done(c, s) {
@@ -344,7 +344,7 @@ func (w *world) clocksAreRight() bool {
 
 // minimal reports whether the bucket has only the cluster's head and claims, one base, the segments of that base, and tiered objects.
 func (b *bucketService) minimal(c *repository.Contents) bool {
-	manifest := c.Bases[0].Key()
+	manifest := c.BaseBackups[0].Key()
 	return !slices.ContainsFunc(b.objects.keys(), func(key string) bool {
 		if isTiered(key) || strings.HasPrefix(key, "writer/") {
 			return false

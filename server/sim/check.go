@@ -16,12 +16,12 @@ import (
 type checker struct {
 	// places are the places after each committed entry, by index, and records are by global offset. Both are
 	// recorded when the first node shows the entry as committed.
-	places        map[uint64]storage.Place
+	places        map[uint64]storage.Position
 	records       []*record
 	lastCommitted uint64
 	leaders       map[uint64]core.PeerID // by term
 	// lastAcked is the place after the last acknowledged entry.
-	lastAcked storage.Place
+	lastAcked storage.Position
 	probed    bool
 	sent      map[string]time.Duration // when clients have sent each record, by name
 	unread    map[uint64]bool          // indexes of acknowledged entries that no undamaged node has shown yet
@@ -38,7 +38,7 @@ type checker struct {
 
 func newChecker() checker {
 	return checker{
-		places: map[uint64]storage.Place{}, leaders: map[uint64]core.PeerID{}, unread: map[uint64]bool{}, sent: map[string]time.Duration{}, topics: newTopics(),
+		places: map[uint64]storage.Position{}, leaders: map[uint64]core.PeerID{}, unread: map[uint64]bool{}, sent: map[string]time.Duration{}, topics: newTopics(),
 		transactions: newTransactions(), jobs: map[job]jobState{},
 	}
 }
@@ -83,7 +83,7 @@ func (n *node) writeStarted(w *core.Write) {
 		n.stats.Truncations++
 		// Other nodes may have committed the entry in the meantime, but without counting this node's copy. So a
 		// majority must have it without this node.
-		if p, ok := n.places[first]; ok && n.chains[first] == p.Chain && n.durableOn(p)-1 < n.majority() {
+		if p, ok := n.places[first]; ok && n.chains[first] == p.ChainHash && n.durableOn(p)-1 < n.majority() {
 			n.violated("node %d truncates committed entry %d, which only %d other nodes have", n.id, first, n.durableOn(p)-1)
 		}
 		// If the write fails, some of the entries may still be there.
@@ -106,7 +106,7 @@ func (n *node) writeDurable(w *core.Write) {
 		}
 	}
 	if p := w.Reset(); p != nil {
-		n.chains = map[uint64]uint64{p.Index: p.Chain}
+		n.chains = map[uint64]uint64{p.Index: p.ChainHash}
 		n.last = p.Index
 	}
 	if first, last := w.Span(); first > 0 {
@@ -118,7 +118,7 @@ func (n *node) writeDurable(w *core.Write) {
 // markDurable records that entries are durable.
 func (n *node) markDurable(first, last uint64) {
 	for i := first; i <= last; i++ {
-		p, err := n.log.PlaceAfter(i)
+		p, err := n.log.PositionAfter(i)
 		if err != nil {
 			if n.damaged {
 				n.damagedUpTo = max(n.damagedUpTo, i) // it was durable, and was damaged later
@@ -126,7 +126,7 @@ func (n *node) markDurable(first, last uint64) {
 			}
 			n.violated("node %d: read durable entry %d: %v", n.id, i, err)
 		}
-		n.chains[i] = p.Chain
+		n.chains[i] = p.ChainHash
 	}
 	n.last = last
 }
@@ -134,18 +134,18 @@ func (n *node) markDurable(first, last uint64) {
 // checkRecovery checks that a log has all entries that it must have, after it was opened. Opening a log makes all its
 // entries durable.
 func (n *node) checkRecovery() {
-	first, last := n.log.FirstPlace(), n.log.LastPlace()
+	first, last := n.log.FirstPosition(), n.log.LastPosition()
 	n.base = first.Index
 	if n.last > n.base && !n.damaged {
-		p, err := n.log.PlaceAfter(n.last)
-		if err != nil || p.Chain != n.chains[n.last] {
+		p, err := n.log.PositionAfter(n.last)
+		if err != nil || p.ChainHash != n.chains[n.last] {
 			n.violated("node %d has lost durable entry %d: its log has %+v to %+v, %v", n.id, n.last, first, last, err)
 		}
 	}
 	n.checkCuts()
 	if n.truncatedFrom == 0 && !n.damaged {
 		for i := max(n.last, first.Index) + 1; i <= last.Index; i++ {
-			if p, err := n.log.PlaceAfter(i); err == nil && p.Term != n.startedTerms[i] {
+			if p, err := n.log.PositionAfter(i); err == nil && p.Term != n.startedTerms[i] {
 				n.violated("node %d has entry %d of term %d, which was truncated or never written", n.id, i, p.Term)
 			}
 		}
@@ -155,7 +155,7 @@ func (n *node) checkRecovery() {
 		// Storage may have mistaken damage for an interrupted write, and truncated the log: see storage/FORMAT.md.
 		maps.Copy(n.former, n.chains)
 	}
-	n.chains = map[uint64]uint64{first.Index: first.Chain}
+	n.chains = map[uint64]uint64{first.Index: first.ChainHash}
 	n.last = first.Index
 	n.markDurable(first.Index+1, last.Index)
 }
@@ -182,7 +182,7 @@ func (n *node) copy(r *core.Repair) {
 	n.truncatedFrom = 1
 	n.last = min(n.last, n.core.Status().Committed)
 	r.Do(n.log)
-	first, last := n.log.FirstPlace(), n.log.LastPlace()
+	first, last := n.log.FirstPosition(), n.log.LastPosition()
 	n.base = first.Index
 	if r.Err() == nil && last.Index <= first.Index {
 		n.truncatedFrom, n.startedTerms, n.last = 0, map[uint64]uint64{}, last.Index
@@ -198,9 +198,9 @@ func (n *node) diskLost() {
 }
 
 // durableOn returns the number of nodes on which an entry is durable, or was before they lost their disks.
-func (w *world) durableOn(p storage.Place) (count int) {
+func (w *world) durableOn(p storage.Position) (count int) {
 	for _, n := range w.nodes {
-		if p.Index <= max(n.base, n.formerBase) || n.chains[p.Index] == p.Chain || n.former[p.Index] == p.Chain || n.damagedUpTo >= p.Index {
+		if p.Index <= max(n.base, n.formerBase) || n.chains[p.Index] == p.ChainHash || n.former[p.Index] == p.ChainHash || n.damagedUpTo >= p.Index {
 			count++
 		}
 	}
@@ -238,7 +238,7 @@ func (w *world) mayLose(lost ...*node) bool {
 // mayCompleteQuorum reports whether the node's last durable entry is not committed, and is on no majority without it. The node's
 // confirmation may still be in flight. Damage to that entry can look like a torn write, and then loses it: see docs/promises.md.
 func (n *node) mayCompleteQuorum() bool {
-	others := n.durableOn(storage.Place{Index: n.last, Chain: n.chains[n.last]}) - 1
+	others := n.durableOn(storage.Position{Index: n.last, ChainHash: n.chains[n.last]}) - 1
 	return n.last > n.lastCommitted && others <= len(n.nodes)/2
 }
 
@@ -275,7 +275,7 @@ func (w *world) nextVoters(leader *core.Status) (next [][]core.PeerID) {
 // healthy reports whether a node has all committed entries and no damaged ones.
 func (n *node) healthy() bool {
 	last := n.places[n.lastCommitted]
-	return (last.Index <= n.base || n.chains[last.Index] == last.Chain) && (!n.damaged || n.checkRepaired())
+	return (last.Index <= n.base || n.chains[last.Index] == last.ChainHash) && (!n.damaged || n.checkRepaired())
 }
 
 // checkRepaired reports whether a node has no damaged entry, and then clears its damaged flag.
@@ -283,7 +283,7 @@ func (n *node) checkRepaired() bool {
 	if n.pid == n.flippedIn {
 		return false // the index in memory may hide the damage until the node restarts
 	}
-	if n.undamaged() && n.log.LastPlace().Index >= n.lastAcked.Index {
+	if n.undamaged() && n.log.LastPosition().Index >= n.lastAcked.Index {
 		n.damaged = false
 	}
 	return !n.damaged
@@ -309,14 +309,14 @@ func (n *node) checkNode() {
 	}
 	n.checkMembers(&s)
 	if n.checked == 0 {
-		n.checked = n.log.FirstPlace().Index
+		n.checked = n.log.FirstPosition().Index
 	}
-	if s.Committed < n.checked && s.Committed != 0 && n.checked > n.log.FirstPlace().Index {
+	if s.Committed < n.checked && s.Committed != 0 && n.checked > n.log.FirstPosition().Index {
 		n.violated("node %d: the committed index went back from %d to %d", n.id, n.checked, s.Committed)
 	}
 	checked := s.Committed
-	for i := max(n.checked, n.log.FirstPlace().Index) + 1; i <= s.Committed; i++ {
-		p, err := n.log.PlaceAfter(i)
+	for i := max(n.checked, n.log.FirstPosition().Index) + 1; i <= s.Committed; i++ {
+		p, err := n.log.PositionAfter(i)
 		if _, known := n.places[i]; err != nil && known && n.damaged {
 			// It is compared after its repair. The model must see the later entries now, because they may be cleaned by then.
 			checked = min(checked, i-1)
@@ -341,7 +341,7 @@ func (n *node) checkNode() {
 
 // checkMembers checks that only nodes in the list are members, and that their number is odd if it always can be.
 func (n *node) checkMembers(s *core.Status) {
-	if n.plan.founders%2 == 1 && n.plan.removals == 0 && n.plan.quorum == 0 && !n.plan.static && len(s.Voters) > 0 && len(s.Voters)%2 == 0 {
+	if n.plan.initialVoters%2 == 1 && n.plan.removals == 0 && n.plan.quorum == 0 && !n.plan.static && len(s.Voters) > 0 && len(s.Voters)%2 == 0 {
 		n.violated("node %d has %d voters", n.id, len(s.Voters))
 	}
 	if s.Role != core.RoleLeader || s.Changing || s.Committed < s.Last {
@@ -366,7 +366,7 @@ func (w *world) majority() int {
 		}
 	}
 	if !known { // all nodes are down or stopping, and the cluster may not have grown yet
-		voters = min(voters, w.plan.founders)
+		voters = min(voters, w.plan.initialVoters)
 	}
 	if w.stats.Removals > 0 || w.stats.Recovered > 0 {
 		voters -= 2 // a leader that has not applied the last change still uses the old membership
@@ -375,7 +375,7 @@ func (w *world) majority() int {
 }
 
 // addCommitted records an entry that is seen as committed for the first time. It returns false if the entry is damaged.
-func (n *node) addCommitted(i uint64, p storage.Place) bool {
+func (n *node) addCommitted(i uint64, p storage.Position) bool {
 	if on := n.durableOn(p); on < n.majority() {
 		n.violated("node %d has committed entry %d, which is durable on only %d nodes; its voters are %v, before %v", n.id, i, on, n.core.Status().Voters, n.core.Status().Outgoing)
 	}
@@ -414,7 +414,7 @@ func (n *node) checkAppend(a *core.Append) {
 		}
 		return
 	}
-	if a.Index == 0 || a.Index <= n.log.FirstPlace().Index {
+	if a.Index == 0 || a.Index <= n.log.FirstPosition().Index {
 		return // all changes of topics were refused, or the batch is old, and a producer has sent it again
 	}
 	n.stats.Acknowledged++

@@ -56,7 +56,7 @@ func (c *client) nextRequest() {
 	case k < 18:
 		c.read()
 	default:
-		c.barrier()
+		c.readIndex()
 	}
 }
 
@@ -264,7 +264,7 @@ var errNoResponse = errors.New("no response")
 // checkRefusal checks whether a node may refuse batches with this error. Their conditions were true if all partitions had
 // their current end since the request was sent. A single node may refuse them because of records that it then loses.
 func (c *client) checkRefusal(batches []requestBatch, err error) {
-	if errors.Is(err, storage.ErrNotAtEnd) && c.plan.founders > 1 && !slices.ContainsFunc(batches, func(b requestBatch) bool { return b.end != b.endBefore || b.end != b.partition.end() }) {
+	if errors.Is(err, storage.ErrNotAtEnd) && c.plan.initialVoters > 1 && !slices.ContainsFunc(batches, func(b requestBatch) bool { return b.end != b.endBefore || b.end != b.partition.end() }) {
 		c.violated("client %d: %v, but the partitions end there: %v", c.id, err, batches)
 	}
 	if errors.Is(err, catalog.ErrGap) || errors.Is(err, catalog.ErrForgotten) || errors.Is(err, catalog.ErrFenced) || errors.Is(err, catalog.ErrUnknownProducer) {
@@ -395,16 +395,16 @@ func (c *client) read() {
 	}, c.done)
 }
 
-// barrier asks for the end offset of a partition.
-func (c *client) barrier() {
+// readIndex asks for the end offset of a partition.
+func (c *client) readIndex() {
 	p := c.somePartition()
-	op := c.recordCall(p, history.Barrier, nil)
+	op := c.recordCall(p, history.ReadIndex, nil)
 	c.ask(func(n *node, answer func(func())) {
-		n.core.Barrier(&core.Barrier{Tag: func(b *core.Barrier) {
+		n.core.ReadIndex(&core.ReadIndex{Tag: func(b *core.ReadIndex) {
 			u, err := n.core.Catalog().Usage(p.number)
 			answer(func() {
 				if b.Err == nil && err == nil {
-					c.stats.Barriers++
+					c.stats.ReadIndexRequests++
 					op.Returned, op.Offset = c.now, u.End
 				}
 				c.done()

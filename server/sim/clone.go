@@ -27,7 +27,7 @@ func (c singleServer) Catalog() *catalog.Reader { return c.core.Catalog() }
 func (c singleServer) Partitions() readpath.Reader {
 	return readpath.Reader{Log: c.log, Catalog: c.Catalog()}
 }
-func (c singleServer) Barrier(context.Context) (uint64, error)     { return c.log.EndOffset(), nil }
+func (c singleServer) ReadIndex(context.Context) (uint64, error)   { return c.log.EndOffset(), nil }
 func (singleServer) MayPruneBucket(context.Context) bool           { return true }
 func (singleServer) DiskTight() bool                               { return false }
 func (singleServer) Damaged(*storage.CorruptionError)              {}

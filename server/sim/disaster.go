@@ -150,7 +150,7 @@ func (w *world) restart(n *node) {
 	if err != nil {
 		w.violated("node %d: open the new log: %v", n.id, err)
 	}
-	end, rebuilt := log.FirstPlace(), w.catalogOfNewLog(log)
+	end, rebuilt := log.FirstPosition(), w.catalogOfNewLog(log)
 	if err := log.Close(); err != nil {
 		w.violated("node %d: %v", n.id, err)
 	}
@@ -206,7 +206,7 @@ func (w *world) restart(n *node) {
 		c.gone, c.waiting = true, false
 		c.requestID++
 	}
-	w.plan.founders, w.plan.quorum, w.plan.static = 1, 0, false
+	w.plan.initialVoters, w.plan.quorum, w.plan.static = 1, 0, false
 	for _, x := range w.nodes {
 		x.durableState, x.off, x.joins = newDurableState(), false, true
 		x.truncatedFrom = 1
@@ -222,7 +222,7 @@ func (w *world) restart(n *node) {
 // readUncommitted returns the entries of the log in a directory that the model does not have.
 func (n *node) readUncommitted(from string) (own []storage.Entry) {
 	err := inspect.Walk(n.disk, from, inspect.Options{}, func(item inspect.Item) error {
-		if e, ok := item.(*inspect.EntryItem); ok && n.places[e.Entry.Index].Chain != e.Entry.Chain {
+		if e, ok := item.(*inspect.EntryItem); ok && n.places[e.Entry.Index].ChainHash != e.Entry.ChainHash {
 			entry := e.Entry
 			entry.Body = bytes.Clone(entry.Body)
 			own = append(own, entry)

@@ -11,24 +11,24 @@ import (
 
 // Stats counts the events of a run.
 type Stats struct {
-	Simulated                                                 time.Duration
-	Settled                                                   time.Duration // from the last fault until all nodes agree
-	Failovers                                                 int           // on slow hardware, after the other faults
-	FailoverTime                                              time.Duration // of all Failovers
-	Messages, Lost, Doubled, Delayed                          int
-	Loaded, FailedLoads                                       int // messages whose entries must be read from the log
-	Crashes, Kills, Stops, Pauses, DiskErrors, FullDisks      int
-	Stalls, Wipes, BitFlips, Partitions, Transfers, Blackouts int
-	Absences                                                  int
-	FailedBoots                                               int
-	Rebuilds                                                  int // damaged logs that were replaced with an empty one
-	Repaired                                                  int // entries
-	Healed                                                    int // runs in which several nodes were damaged at once
-	Unconfirmed                                               int // histories that porcupine did not check in time
-	Elections, Removals, Truncations, Resets                  int
-	Appends, Acknowledged, Maybe, Rejected                    int
-	Duplicates, Reads, Barriers, Records, TopicChanges        int
-	Shared                                                    int // appends with the batches of several requests
+	Simulated                                                   time.Duration
+	Settled                                                     time.Duration // from the last fault until all nodes agree
+	Failovers                                                   int           // on slow hardware, after the other faults
+	FailoverTime                                                time.Duration // of all Failovers
+	Messages, Lost, Doubled, Delayed                            int
+	Loaded, FailedLoads                                         int // messages whose entries must be read from the log
+	Crashes, Kills, Stops, Pauses, DiskErrors, FullDisks        int
+	Stalls, Wipes, BitFlips, Partitions, Transfers, Blackouts   int
+	Absences                                                    int
+	FailedBoots                                                 int
+	Rebuilds                                                    int // damaged logs that were replaced with an empty one
+	Repaired                                                    int // entries
+	Healed                                                      int // runs in which several nodes were damaged at once
+	Unconfirmed                                                 int // histories that porcupine did not check in time
+	Elections, Removals, Truncations, Resets                    int
+	Appends, Acknowledged, Maybe, Rejected                      int
+	Duplicates, Reads, ReadIndexRequests, Records, TopicChanges int
+	Shared                                                      int // appends with the batches of several requests
 	// Expired and Missing count records that have expired, and those of compacted topics that readers did not find. Copied
 	// counts steps of copying.
 	Expired, Missing, Copied int
@@ -70,7 +70,7 @@ type Stats struct {
 	LateRequests                                int // have taken effect after their error
 	UploaderDeaths                              int // processes that were ended during a request
 	Claims, WonClaims                           int // of another cluster
-	Pieces, Bases, Pruned                       int // objects
+	ArchivedSegments, BaseBackups, Pruned       int // objects
 	ExpiredHolds, BucketGaps                    int // prefixes that have had one
 	// Restores counts the restores that were compared with the model. The next four are among them.
 	Restores, TimeRestores, OffsetRestores, DeletionRestores int
@@ -142,7 +142,7 @@ func (w *world) scheduleFaults() {
 		if p.removals > 0 {
 			wrong = min(wrong, 1)
 		}
-		if id := rng.IntN(len(w.nodes)); id < wrong && p.founders == p.nodes && w.stats.Recovered == 0 {
+		if id := rng.IntN(len(w.nodes)); id < wrong && p.initialVoters == p.nodes && w.stats.Recovered == 0 {
 			w.nodes[id].clockError = time.Duration(rng.Int64N(int64(20*year))) - 10*year
 			w.note("%d: its clock is wrong by %v", id+1, w.nodes[id].clockError)
 		}

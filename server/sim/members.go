@@ -13,7 +13,7 @@ import (
 	"github.com/zue-log/zue/server/internal/assignor"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/coordinator"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
 )
 
@@ -196,7 +196,7 @@ func (n *node) leadsLatestTerm() bool {
 
 func (m *member) refused(err error) {
 	switch {
-	case transient(err) || errors.Is(err, fault.InstanceInUse): // a static member waits for its predecessor
+	case transient(err) || errors.Is(err, errcode.InstanceInUse): // a static member waits for its predecessor
 		m.retry()
 	case m.now <= m.live:
 		m.violated("the live member %s of group %d is fenced: %v", m.request.Member, m.group.number, err)
@@ -272,7 +272,7 @@ func (m *member) commit() {
 			}
 			answer(func() {
 				switch {
-				case err == nil || errors.Is(err, fault.UnknownTopicID) && m.now <= m.live:
+				case err == nil || errors.Is(err, errcode.UnknownTopicID) && m.now <= m.live:
 					m.rest()
 				case slices.Contains(m.owned, p):
 					m.refused(err)

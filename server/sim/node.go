@@ -87,7 +87,7 @@ type node struct {
 }
 
 func (w *world) newNode(id core.NodeID) *node {
-	n := &node{world: w, id: id, disk: vfs.NewMem(), rate: 1, joins: int(id) > w.plan.founders, address: fmt.Sprintf("node%d:1", id)}
+	n := &node{world: w, id: id, disk: vfs.NewMem(), rate: 1, joins: int(id) > w.plan.initialVoters, address: fmt.Sprintf("node%d:1", id)}
 	n.durableState = newDurableState()
 	if w.plan.drift > 0 {
 		n.rate += float64(w.stream("drift").IntN(2*w.plan.drift+1)-w.plan.drift) / 100
@@ -166,7 +166,7 @@ func (n *node) boot() {
 	nodes, preferred := []core.Node{{ID: n.id, Address: n.address}}, n.id
 	if !n.joins {
 		nodes, preferred = nil, 1
-		for _, o := range n.nodes[:n.plan.founders] {
+		for _, o := range n.nodes[:n.plan.initialVoters] {
 			nodes = append(nodes, core.Node{ID: o.id, Address: fmt.Sprintf("node%d:1", o.id)})
 		}
 	}
@@ -183,7 +183,7 @@ func (n *node) boot() {
 		return
 	}
 	n.pid++
-	n.note("%d: boots, %+v to %+v, %+v, status %+v", n.id, log.FirstPlace(), log.LastPlace(), log.Recovery(), n.core.Status())
+	n.note("%d: boots, %+v to %+v, %+v, status %+v", n.id, log.FirstPosition(), log.LastPosition(), log.Recovery(), n.core.Status())
 	n.checked = 0
 	n.cleaner = cleaner.New(cleaner.Options{Log: log, Catalog: n.core.Catalog(), SegmentBytes: storage.MinSegmentBytes, CompactionMemory: 10_000,
 		Now: func() time.Duration { return n.now + time.Millisecond }, MinBound: minBound, Free: n.free,
@@ -196,7 +196,7 @@ func (n *node) boot() {
 		n.later(n.stream("scrubs").between(0, time.Second), n.scrub)
 	}
 	if n.transacts() {
-		n.core.SetRoom(n.room)
+		n.core.SetFreeSpace(n.room)
 		n.later(0, n.checkTimeouts)
 		n.later(0, n.checkCompacted) // before later records hide what a restore has lost
 	}
@@ -224,7 +224,7 @@ func (n *node) bootFailed(err error) {
 
 // free returns the free bytes of the disk, and whether that is little. Without room, the cleaner hurries, and merges less.
 func (n *node) free() (bytes int64, little bool) {
-	if n.room != core.RoomForAll {
+	if n.room != core.SpaceForAll {
 		return storage.MinSegmentBytes, true
 	}
 	return 1 << 40, false
@@ -294,8 +294,8 @@ func (n *node) handleReady() {
 		n.answering = a.Index
 		gather.Answer(a)
 	}
-	for _, b := range out.Barriers {
-		b.Tag.(func(*core.Barrier))(b)
+	for _, b := range out.ReadIndexRequests {
+		b.Tag.(func(*core.ReadIndex))(b)
 	}
 	n.wakeAnswered()
 	if n.fault.powerOff {
@@ -386,7 +386,7 @@ func (n *node) clean() {
 	}
 	before, size := n.cleaner.Progress().Compacted, n.log.Metrics().EntryBytes
 	err := n.cleaner.Run()
-	n.base = n.log.FirstPlace().Index
+	n.base = n.log.FirstPosition().Index
 	changed := n.cleaner.Progress().Compacted != before || n.transacts() && n.log.Metrics().EntryBytes < size
 	if changed && !n.fault.powerOff {
 		n.checkCompacted()
@@ -401,7 +401,7 @@ func (n *node) clean() {
 		n.violated("node %d: clean: %v", n.id, err)
 	}
 	needs := n.cleaner.Needs()
-	e := n.core.Clean(core.Cleaned{Progress: n.cleaner.Progress(), Needs: core.Needs{Room: n.room, Wanted: needs.Wanted, Wake: needs.Wake}})
+	e := n.core.Clean(core.Cleaned{Progress: n.cleaner.Progress(), Needs: core.Needs{FreeSpace: n.room, Wanted: needs.Wanted, Wake: needs.Wake}})
 	if e.Now > 0 {
 		starts, err := n.cleaner.Expired(e.Now)
 		if err != nil && !n.diskFailed && !n.damaged && !n.mayFail(err) {
@@ -614,7 +614,7 @@ func (n *node) wipe() {
 	n.stats.Wipes++
 	n.startByMistake()
 	n.disk = vfs.NewMem()
-	n.joins = n.joins || n.plan.founders == 1 // otherwise it would found another cluster
+	n.joins = n.joins || n.plan.initialVoters == 1 // otherwise it would found another cluster
 	n.diskLost()
 	n.endProcess()
 }

@@ -12,7 +12,7 @@ import (
 // plan is what a seed draws for its run: the cluster, the workloads and the faults. A profile overrides a part of it.
 type plan struct {
 	nodes, quorum, clients int
-	founders               int // the other nodes are added later
+	initialVoters          int // the other nodes are added later
 	static                 bool
 	steady                 bool // there are no faults: see removeFaults
 	startWithin            time.Duration
@@ -157,9 +157,9 @@ func (w *world) drawCluster() plan {
 	if r.IntN(4) == 0 {
 		p.quorum = 0 // the default: a majority of the members
 	}
-	p.founders = p.nodes
+	p.initialVoters = p.nodes
 	if p.nodes > 1 && r.IntN(3) == 0 {
-		p.founders, p.quorum = min(1+2*r.IntN(2), p.nodes), 0
+		p.initialVoters, p.quorum = min(1+2*r.IntN(2), p.nodes), 0
 	}
 	return p
 }

@@ -114,24 +114,24 @@ func (w *world) startTransactions() {
 	w.every("output offsets", time.Second, func(rng *stream) { w.atEachLeader(rng, (*client).fetchOutputOffset) })
 	w.everyRandomNode("committed reads", 300*time.Millisecond, (*node).readCommitted)
 	w.every("low disk space", 2*w.plan.fullDisks, func(rng *stream) {
-		w.setRoom(core.RoomForReserved + core.Room(rng.IntN(2)))
+		w.setFreeSpace(core.SpaceForReserved + core.FreeSpace(rng.IntN(2)))
 		w.after(rng.between(0, 3*time.Second), func() {
 			if !w.faultsOver {
-				w.setRoom(core.RoomForAll)
+				w.setFreeSpace(core.SpaceForAll)
 			}
 		})
 	})
 }
 
-// setRoom sets the room that all disks report.
-func (w *world) setRoom(room core.Room) {
+// setFreeSpace sets the room that all disks report.
+func (w *world) setFreeSpace(room core.FreeSpace) {
 	w.note("room %d", room)
 	w.room = room
-	if w.bucket != nil && room != core.RoomForAll {
+	if w.bucket != nil && room != core.SpaceForAll {
 		w.bucket.expired = true
 	}
 	for _, n := range w.running() {
-		n.inCore(func() { n.core.SetRoom(w.room) })
+		n.inCore(func() { n.core.SetFreeSpace(w.room) })
 	}
 }
 

@@ -41,7 +41,7 @@ var profiles = map[string]func(*plan){
 	// A single server grows into a cluster, whose nodes are removed and added again.
 	"membership": func(p *plan) {
 		p.focus(3, workloads{}, faults{removals: p.removals / 3, kills: 5 * time.Second, partitions: 8 * time.Second})
-		p.founders = 1
+		p.initialVoters = 1
 	},
 	// Many records expire or are compacted.
 	"cleaning": func(p *plan) {
@@ -119,7 +119,7 @@ var failovers = faults{freezes: 8 * time.Second, partitions: 8 * time.Second, tr
 
 // focus restricts a plan to these workloads and faults, on a fast cluster with the default quorum whose nodes all start together.
 func (p *plan) focus(nodes int, w workloads, f faults) {
-	p.nodes, p.founders = nodes, nodes
+	p.nodes, p.initialVoters = nodes, nodes
 	p.quorum, p.static = 0, false
 	p.workloads, p.faults = w, f
 	p.slowness = slowness{}

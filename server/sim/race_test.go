@@ -12,7 +12,7 @@ import (
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/coordinator"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/share"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -28,7 +28,7 @@ type race struct {
 func forEachOrder(t *testing.T, test func(r race)) {
 	for seed := range uint64(200) {
 		w := newWorld(Options{Seed: seed})
-		w.plan = plan{nodes: 1, founders: 1, faults: faults{stall: 20}, workloads: workloads{groups: classicGroups}}
+		w.plan = plan{nodes: 1, initialVoters: 1, faults: faults{stall: 20}, workloads: workloads{groups: classicGroups}}
 		r := race{w.newNode(1), t}
 		w.nodes = append(w.nodes, r.node)
 		r.boot()
@@ -68,7 +68,7 @@ func (r race) changeTopic(op catalog.Op, partitions uint32) func(*broker.Caller)
 func (r race) poll(existing bool) func(*broker.Caller) {
 	return func(caller *broker.Caller) {
 		_, err := r.coordinator.Receive(caller, coordinator.Receive{Group: "g", Topic: "jobs", MaxRecords: 1, Existing: existing})
-		require.True(r.t, err == nil || existing && errors.Is(err, fault.UnknownGroup), err)
+		require.True(r.t, err == nil || existing && errors.Is(err, errcode.UnknownGroup), err)
 	}
 }
 
@@ -133,7 +133,7 @@ func TestDeletionRacesWithLongPoll(t *testing.T) {
 				return r.broker.Node.Append(t.Context(), new(core.NewAppend([]core.Batch{{Partition: 1, Checksum: batch.Checksum(body)}}, body)))
 			}
 			_, err := r.coordinator.Receive(caller, coordinator.Receive{Group: "g", Topic: "jobs", MaxRecords: 1, Wait: time.Minute})
-			require.ErrorIs(t, err, fault.UnknownGroup)
+			require.ErrorIs(t, err, errcode.UnknownGroup)
 		})
 	})
 }
@@ -151,7 +151,7 @@ func TestDeletionRacesWithForbiddenQueue(t *testing.T) {
 			require.NoError(t, err)
 		}, func(caller *broker.Caller) {
 			err := r.coordinator.Delete(caller, "g")
-			require.True(t, err == nil || errors.Is(err, fault.GroupForbidden), err)
+			require.True(t, err == nil || errors.Is(err, errcode.GroupForbidden), err)
 		})
 		require.True(t, r.machine.Shares.Reads("g", forbidden.Partitions), "the forbidden queue was deleted")
 	})

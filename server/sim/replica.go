@@ -52,19 +52,21 @@ func (b brokerNode) Partitions() readpath.Reader {
 	return b.n.reader()
 }
 
-func (b brokerNode) Barrier(context.Context) (uint64, error) { return b.barrier((*core.Core).Barrier) }
+func (b brokerNode) ReadIndex(context.Context) (uint64, error) {
+	return b.readIndex((*core.Core).ReadIndex)
+}
 
 func (b brokerNode) Drain(context.Context) error {
-	_, err := b.barrier((*core.Core).Drain)
+	_, err := b.readIndex((*core.Core).Drain)
 	return err
 }
 
-func (b brokerNode) barrier(start func(*core.Core, *core.Barrier)) (end uint64, err error) {
+func (b brokerNode) readIndex(start func(*core.Core, *core.ReadIndex)) (end uint64, err error) {
 	done := make(chan error, 1)
-	barrier := &core.Barrier{Tag: func(barrier *core.Barrier) { done <- barrier.Err }}
-	b.n.inCore(func() { start(b.n.core, barrier) })
+	readIndex := &core.ReadIndex{Tag: func(readIndex *core.ReadIndex) { done <- readIndex.Err }}
+	b.n.inCore(func() { start(b.n.core, readIndex) })
 	err = b.n.await(done)
-	return barrier.End, err
+	return readIndex.End, err
 }
 
 func (b brokerNode) Append(_ context.Context, a *core.Append) error {

@@ -100,12 +100,12 @@ func (b *bucketService) restore(objects store, disk *vfs.Mem, until rebuild.Poin
 		r.Source = s
 		return nil
 	})
-	b.note("restore until %+v from %s and %d pieces: %v", until, r.plan.Base.Name, len(r.plan.Pieces), err)
+	b.note("restore until %+v from %s and %d pieces: %v", until, r.plan.BaseBackup.Name, len(r.plan.ArchivedSegments), err)
 	return r, err
 }
 
 func (b *bucketService) checkSomeRestore() {
-	if len(b.checkContents().Bases) > 0 {
+	if len(b.checkContents().BaseBackups) > 0 {
 		b.checkRestore(b.objects, b.someTarget())
 	}
 }
@@ -137,7 +137,7 @@ func (t target) precedes(ranges []repository.Range) bool {
 	if len(ranges) == 0 {
 		return false
 	}
-	first := ranges[0].Bases[0]
+	first := ranges[0].BaseBackups[0]
 	return !t.Time.IsZero() && t.Time.Before(first.Time) || t.Before > 0 && t.Before <= first.End.Offset || t.index > 0 && t.index < first.End.Index
 }
 
@@ -157,7 +157,7 @@ func (b *bucketService) checkPoint(r restored, t target) error {
 			return fmt.Errorf("it ends at offset %d", end.Offset)
 		}
 		early = end.Offset < r.plan.End.Offset && b.places[b.records[end.Offset].index].Offset <= t.Before && b.stats.Recovered == 0
-	case !r.Mark.IsZero(): // otherwise timestamps decide, and the simulator's timestamps are from 1970
+	case !r.ClockTime.IsZero(): // otherwise timestamps decide, and the simulator's timestamps are from 1970
 		b.stats.TimeRestores++
 		for _, record := range b.records[:end.Offset] {
 			if sent := b.sent[record.name]; wallTime(sent - b.clockTolerance()).After(t.Time) {
@@ -198,7 +198,7 @@ func (b *bucketService) compare(disk *vfs.Mem, r restored) error {
 		return fmt.Errorf("it has the topics %v after entry %d, not %v", got, r.End.Index, want.topics)
 	}
 	b.stats.Restores++
-	if want.forgotten > b.versionAt(r.plan.Base.End.Index).forgotten {
+	if want.forgotten > b.versionAt(r.plan.BaseBackup.End.Index).forgotten {
 		b.stats.PurgedRestores++
 	}
 	reader := readpath.Reader{Log: log, Catalog: c.Catalog(), Cache: b.newCache(r.objects)}

@@ -15,7 +15,7 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/cluster"
 	"github.com/zue-log/zue/server/internal/coordinator"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/txn"
 	"github.com/zue-log/zue/storage"
@@ -88,10 +88,10 @@ func (c *client) askCoordinator(handle func(*node, *broker.Caller) error, next f
 
 // transient reports whether a request has failed because of the cluster's state, so that the client repeats it.
 func transient(err error) bool {
-	return err != nil && slices.Contains([]fault.Kind{
-		fault.NotCoordinator, fault.CoordinatorUnavailable, fault.NotLeader, fault.NotEnoughReplicas,
-		fault.QuorumFailed, fault.Timeout, fault.Overloaded, fault.DiskFull, fault.IO,
-	}, fault.Of(err).Kind)
+	return err != nil && slices.Contains([]errcode.Kind{
+		errcode.NotCoordinator, errcode.CoordinatorUnavailable, errcode.NotLeader, errcode.NotEnoughReplicas,
+		errcode.QuorumFailed, errcode.Timeout, errcode.Overloaded, errcode.DiskFull, errcode.IO,
+	}, errcode.Of(err).Kind)
 }
 
 // setUpGroup creates a topic and changes the settings of a group, as often as necessary. Then it calls start.
@@ -253,8 +253,8 @@ func (c brokerCluster) Observation() cluster.Observation { return cluster.Observ
 func (c brokerCluster) Tick() time.Duration              { return tick }
 
 // NotLeader names no leader, so that the broker forwards no request.
-func (c brokerCluster) NotLeader(core.NodeID) *fault.Error {
-	return fault.New(fault.NotLeader, "this node is not the leader")
+func (c brokerCluster) NotLeader(core.NodeID) *errcode.Error {
+	return errcode.New(errcode.NotLeader, "this node is not the leader")
 }
 
 func (c brokerCluster) CheckLeader() error {

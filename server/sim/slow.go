@@ -42,7 +42,7 @@ func (n *node) afterSyncs(syncs int, do func()) {
 
 // checkSteady checks that a cluster without faults has started, has kept its first leader, and has committed records.
 func (w *world) checkSteady() {
-	grows := w.plan.founders < w.plan.nodes // a single server begins a new term when it gets its second node
+	grows := w.plan.initialVoters < w.plan.nodes // a single server begins a new term when it gets its second node
 	if !w.plan.steady || grows {
 		return
 	}

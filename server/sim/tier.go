@@ -175,9 +175,9 @@ func (w *world) addObjects(e *storage.Entry) {
 
 // catalogOfNewLog returns the catalog in the checkpoint with which a rebuilt log begins.
 func (w *world) catalogOfNewLog(log *storage.Log) *catalog.Reader {
-	c, first := catalog.New(0, catalog.DefaultPolicy), log.FirstPlace()
+	c, first := catalog.New(0, catalog.DefaultPolicy), log.FirstPosition()
 	c.Reset(first)
-	for c.Next() <= log.LastPlace().Index {
+	for c.Next() <= log.LastPosition().Index {
 		e, lease, err := log.ReadEntry(c.Next())
 		if err == nil {
 			err = c.Add(&e, first.Offset)

@@ -133,7 +133,7 @@ func listTopics(c *catalog.Reader) (topics []catalog.Topic) { return c.List("", 
 // addEntry records a committed entry, which follows the ones that were recorded before.
 func (w *world) addEntry(e *storage.Entry) error {
 	if e.Index > 1 && w.catalog.Next() == 1 {
-		w.catalog.Reset(storage.Place{Index: e.Index - 1}) // entry 1 stands for the founders
+		w.catalog.Reset(storage.Position{Index: e.Index - 1}) // entry 1 stands for the founders
 	}
 	if e.Kind == storage.KindControl {
 		defer w.checkExpiry(w.extents())

@@ -188,7 +188,7 @@ func (w *world) addTimeout(t *transaction, index uint64, d *decision) {
 		w.violated("the transaction of %v is aborted at %v, before its timeout at %v", t.producer, d.at, deadline)
 	}
 	w.stats.TxnTimeouts++
-	if w.room == core.RoomForNone {
+	if w.room == core.SpaceForNone {
 		w.stats.FullTimeouts++
 	}
 	t.id.current.Epoch++

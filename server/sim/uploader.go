@@ -72,7 +72,7 @@ type uploadNode struct{ *node }
 
 func (n uploadNode) Term() uint64             { return n.leadingTerm() }
 func (n uploadNode) Catalog() *catalog.Reader { return n.core.Catalog() }
-func (n uploadNode) DiskTight() bool          { return n.room != core.RoomForAll }
+func (n uploadNode) DiskTight() bool          { return n.room != core.SpaceForAll }
 
 func (n uploadNode) MayPruneBucket(context.Context) bool { return n.core.MayPruneBucket() }
 
@@ -80,10 +80,10 @@ func (n uploadNode) Damaged(e *storage.CorruptionError) {
 	n.inCore(func() { n.core.Damaged(e) })
 }
 
-func (n uploadNode) Barrier(context.Context) (uint64, error) {
+func (n uploadNode) ReadIndex(context.Context) (uint64, error) {
 	t := n.bucket.runningTask()
-	b := &core.Barrier{Tag: func(*core.Barrier) { t.wakeAfter(0) }}
-	n.inCore(func() { n.core.Barrier(b) })
+	b := &core.ReadIndex{Tag: func(*core.ReadIndex) { t.wakeAfter(0) }}
+	n.inCore(func() { n.core.ReadIndex(b) })
 	t.suspend()
 	return b.End, b.Err
 }
@@ -133,7 +133,7 @@ func (n *node) startUploader() {
 		Config: upload.Config{Bucket: remote{b, b.prefix}, Interval: b.interval, Keep: b.keep, ScrubInterval: scrubInterval, Former: b.former},
 		Log:    n.log, Node: uploadNode{n}, Tier: n.tierOptions(), Random: n.stream("writer ids").Uint64,
 		Now:      func() time.Duration { return n.now + time.Duration(n.count) }, // it advances with each event, so a lag of 0 means none
-		Parallel: b.parallel, Serial: true, PieceBytes: b.pieceBytes, Logger: slog.New(slog.DiscardHandler),
+		Parallel: b.parallel, Serial: true, ArchivedSegmentBytes: b.archivedSegmentBytes, Logger: slog.New(slog.DiscardHandler),
 	})
 	n.uploader = u
 	rng := n.stream("uploaders")

@@ -49,7 +49,7 @@ type world struct {
 	blocked     map[[2]core.NodeID]bool // from and to: messages between these nodes are lost
 	clients     []*client
 	transactors []*transactor
-	room        core.Room // that all disks report
+	room        core.FreeSpace // that all disks report
 	faultsOver  bool
 	stopClients bool              // clients send no new requests
 	producers   map[int64]bool    // all producer ids that were ever given
@@ -230,7 +230,7 @@ func (w *world) awaitTimeouts(deadline time.Duration) {
 	if !w.transacts() {
 		return
 	}
-	w.setRoom(core.RoomForNone)
+	w.setFreeSpace(core.SpaceForNone)
 	for len(w.open) > 0 {
 		if w.now > deadline {
 			w.noteNodes()
@@ -238,7 +238,7 @@ func (w *world) awaitTimeouts(deadline time.Duration) {
 		}
 		w.runUntil(w.now + 100*time.Millisecond)
 	}
-	w.setRoom(core.RoomForAll)
+	w.setFreeSpace(core.SpaceForAll)
 }
 
 // noteNodes adds the state of each node to the trace.
@@ -248,7 +248,7 @@ func (w *world) noteNodes() {
 			w.note("node %d is down", n.id)
 			continue
 		}
-		w.note("node %d: %+v, log %+v to %+v, %+v, %+v", n.id, n.core.Status(), n.log.FirstPlace(), n.log.LastPlace(), *n.core.Watermarks(), n.core.Catalog().Watermarks())
+		w.note("node %d: %+v, log %+v to %+v, %+v, %+v", n.id, n.core.Status(), n.log.FirstPosition(), n.log.LastPosition(), *n.core.Watermarks(), n.core.Catalog().Watermarks())
 	}
 }
 
@@ -260,14 +260,14 @@ func (w *world) idle() bool {
 // agreed reports whether all nodes are running, are voters, and have committed and applied the same log. One node may be a
 // learner, so that the number of voters is odd.
 func (w *world) agreed() bool {
-	var last storage.Place
+	var last storage.Position
 	leaders, learners := 0, 0
 	for _, n := range w.nodes {
 		if n.core == nil {
 			return false
 		}
 		s := n.core.Status()
-		p := n.log.LastPlace()
+		p := n.log.LastPosition()
 		switch s.Role {
 		case core.RoleLeader:
 			leaders++

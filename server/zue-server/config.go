@@ -20,8 +20,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/zue-log/zue/internal/authority"
 	"github.com/zue-log/zue/internal/location"
+	"github.com/zue-log/zue/internal/pki"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/replication"
@@ -445,7 +445,7 @@ var originPattern = regexp.MustCompile(`^https?://([a-z0-9._-]+|\[[0-9a-f:]+\])(
 // isNodeCertificate reports whether files have a certificate with which a server can connect to other nodes.
 func isNodeCertificate(certFile, keyFile string) bool {
 	pair, err := tls.LoadX509KeyPair(program.FromCaller(certFile), program.FromCaller(keyFile))
-	return err == nil && authority.IsNode(pair.Leaf)
+	return err == nil && pki.IsNode(pair.Leaf)
 }
 
 // readNumbers checks the numeric flags. For sizes and counts, 0 selects the default.

@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/pflag"
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/internal/authority"
+	"github.com/zue-log/zue/internal/pki"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/storage/bucket"
@@ -105,10 +105,10 @@ func TestTopicsFile(t *testing.T) {
 
 // The variable that docs/guides/security.md exports for the client concerns only servers that can connect to other nodes.
 func TestAuthorityOfTheClient(t *testing.T) {
-	ca, err := authority.New(time.Now().Add(time.Hour))
+	ca, err := pki.NewCA(time.Now().Add(time.Hour))
 	require.NoError(t, err)
 	files := func(node bool) string {
-		p, err := authority.Issue(ca, authority.Request{Hosts: []string{"localhost"}, Node: node, Expires: time.Now().Add(time.Hour)})
+		p, err := pki.Issue(ca, pki.Request{Hosts: []string{"localhost"}, Node: node, Expires: time.Now().Add(time.Hour)})
 		require.NoError(t, err)
 		return " --tls-cert " + write(t, "cert", string(p.Cert)) + " --tls-key " + write(t, "key", string(p.Key))
 	}

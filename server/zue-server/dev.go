@@ -244,7 +244,7 @@ func (d *dev) introduce(ctx context.Context, atEnd string) error {
 	first := d.cluster.Nodes[0]
 	fmt.Fprintf(d.stdout, "Open %s://%s in a browser to see the cluster.\n", scheme, first.Address)
 	fmt.Fprintf(d.stdout, "Started a cluster. Nodes: %d. Data: %s (%s).\n", len(d.cluster.Nodes), d.options.Dir, atEnd)
-	if !first.Member.Addr().(*net.TCPAddr).IP.IsLoopback() && !first.Member.Status().Security.LoginRequired {
+	if !first.Member.Addr().(*net.TCPAddr).IP.IsLoopback() && !first.Member.Status().Security.AuthRequired {
 		fmt.Fprintln(d.stdout, "It listens beyond loopback and has no users, so anyone who can connect can read and write.")
 	}
 	if err := d.tryOut(ctx); err != nil {

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/zue-log/zue/internal/authority"
+	"github.com/zue-log/zue/internal/pki"
 	"github.com/zue-log/zue/server"
 )
 
@@ -22,18 +22,18 @@ func (d *dev) writeCertificates() error {
 		errs = append(errs, os.WriteFile(path, b, 0o600))
 		return path
 	}
-	r := authority.Request{Hosts: []string{"localhost"}, Node: true, Expires: time.Now().AddDate(1, 0, 0)}
+	r := pki.Request{Hosts: []string{"localhost"}, Node: true, Expires: time.Now().AddDate(1, 0, 0)}
 	for _, n := range d.cluster.Nodes {
 		for _, address := range []string{n.Address, d.cluster.Routes[n.Address]} {
 			host, _, _ := net.SplitHostPort(address) // JoinHostPort has made it
 			r.Hosts = append(r.Hosts, host)
 		}
 	}
-	ca, err := authority.New(r.Expires)
+	ca, err := pki.NewCA(r.Expires)
 	if err != nil {
 		return err
 	}
-	node, err := authority.Issue(ca, r)
+	node, err := pki.Issue(ca, r)
 	if err != nil {
 		return err
 	}

@@ -196,7 +196,7 @@ func (r *rebuilder) open(ctx context.Context, dir string, o rebuild.Options) (*r
 	if err != nil {
 		return nil, err
 	}
-	if _, err := os.Stat(filepath.Join(dir, server.LoginRequiredFile)); err == nil {
+	if _, err := os.Stat(filepath.Join(dir, server.AuthRequiredFile)); err == nil {
 		requireAuthentication(src)
 	}
 	return src, nil
@@ -252,7 +252,7 @@ func (r *rebuilder) resume(dir string) (bool, error) {
 
 // next says how to go on.
 func (r *rebuilder) next(dir string) {
-	if _, err := os.Stat(filepath.Join(dir, server.LoginRequiredFile)); err == nil {
+	if _, err := os.Stat(filepath.Join(dir, server.AuthRequiredFile)); err == nil {
 		fmt.Fprintln(r.out, `Changes of users that never reached the source are missing: check "zue-client user list" and "zue-client token list".`)
 	}
 	if r.result.Tiered != nil || slices.Contains(r.result.AcceptedLoss, lossOfTiered) {

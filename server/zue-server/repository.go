@@ -27,20 +27,20 @@ func (r *rebuilder) addHistoryFlag(cmd *cobra.Command) {
 
 // isRepository reports whether a backup is a bucket, or a directory with its objects, or a base in one of them.
 func isRepository(from string) bool {
-	_, base := repository.CutBase(from)
+	_, base := repository.SplitLocation(from)
 	return base != "" || location.IsURL(from) || repository.IsIn(from)
 }
 
 // plan surveys a repository, and chooses the objects for a point. It warns of the problems that do not prevent that.
 func (r *rebuilder) plan(ctx context.Context, from string, point rebuild.Point) (plan *repository.Plan, contents *repository.Contents, err error) {
-	from, base := repository.CutBase(from)
+	from, base := repository.SplitLocation(from)
 	b, err := openLocation(ctx, "<backup>", from)
 	if err != nil {
 		return nil, nil, err
 	}
 	fmt.Fprintf(r.out, "Reading %s ...\n", b)
 	transfer := repository.Transfer{Parallel: parallelDownloads}
-	contents, err = repository.Survey(ctx, b, transfer)
+	contents, err = repository.List(ctx, b, transfer)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -51,21 +51,21 @@ func (r *rebuilder) plan(ctx context.Context, from string, point rebuild.Point) 
 		return nil, nil, explainRepository(err)
 	}
 	r.size = plan.Size()
-	if plan.Base.Cluster != 0 {
+	if plan.BaseBackup.Cluster != 0 {
 		r.bucket, r.listings = b.String(), []repository.TieredSizes{contents.Tiered()}
 	}
-	fmt.Fprintf(r.out, "Using base %s and %s of the log after it: %s.\n", plan.Base.Name, units.Count(len(plan.Pieces), "piece"), units.Size(r.size))
+	fmt.Fprintf(r.out, "Using base %s and %s of the log after it: %s.\n", plan.BaseBackup.Name, units.Count(len(plan.ArchivedSegments), "piece"), units.Size(r.size))
 	if plan.Unreachable > 0 {
 		r.warn(fmt.Sprintf("the cluster had not finished an upload, so the global offsets %d to %d cannot be restored", plan.End.Offset, plan.Unreachable-1))
 	}
-	if plan.Base.Cluster == 0 && base == "" && contents.Interrupted() {
+	if plan.BaseBackup.Cluster == 0 && base == "" && contents.Interrupted() {
 		r.warn("a later backup is running or was interrupted, or its manifest is missing")
 	}
 	ranges := contents.Ranges()
 	if last := ranges[len(ranges)-1].Until; point.Time.After(last) {
 		fmt.Fprintf(r.out, "The backup was last written at %s, before the time that you gave.\n", last.UTC().Format(time.RFC3339))
 	}
-	if last := ranges[len(ranges)-1].Bases[0]; point.DeletionOf != "" && last.Cluster != 0 && last.End.Index > plan.End.Index {
+	if last := ranges[len(ranges)-1].BaseBackups[0]; point.DeletionOf != "" && last.Cluster != 0 && last.End.Index > plan.End.Index {
 		r.warn(fmt.Sprintf("the log before base %s has a gap, in which the topic may have been deleted again", last.Name))
 	}
 	for _, p := range contents.Problems() {
@@ -101,11 +101,11 @@ func explainRepository(err error) error {
 func explainPoint(plan *repository.Plan, point rebuild.Point, err error) error {
 	const list = `"zue-client backup list" shows the restorable times`
 	switch {
-	case point.DeletionOf != "" && len(plan.Pieces) == 0:
+	case point.DeletionOf != "" && len(plan.ArchivedSegments) == 0:
 		return fmt.Errorf("the restorable part of the bucket has no deletion of topic %q: check the name, or wait for --bucket-interval if it was just deleted; %s",
 			point.DeletionOf, list)
 	case plan.Inside:
-		return fmt.Errorf("the bucket cannot restore this point, which is before base %s: %s", plan.Base.Name, list)
+		return fmt.Errorf("the bucket cannot restore this point, which is before base %s: %s", plan.BaseBackup.Name, list)
 	}
 	return err
 }
@@ -133,14 +133,14 @@ func (r *rebuilder) restoreRepository(ctx context.Context, from, dir string, poi
 		return err
 	})
 	stopProgress()
-	if plan.Base.Cluster != 0 && (errors.Is(err, rebuild.ErrNoDeletion) || errors.Is(err, rebuild.ErrIncomplete)) {
+	if plan.BaseBackup.Cluster != 0 && (errors.Is(err, rebuild.ErrNoDeletion) || errors.Is(err, rebuild.ErrIncomplete)) {
 		return nil, id, explainPoint(plan, point, err)
 	}
 	if err != nil {
 		return nil, id, explainRepository(err)
 	}
 	r.built(src, id, aborted)
-	if plan.Base.Cluster != 0 {
+	if plan.BaseBackup.Cluster != 0 {
 		fmt.Fprintln(r.out, "The bucket still belongs to the old cluster. Give the new one another prefix in --bucket.")
 	}
 	return src, id, nil

@@ -137,25 +137,25 @@ func (r *rebuilder) restoreFiles(ctx context.Context, from, dir string, point re
 // untilReport says how exactly a log ends at a time.
 type untilReport struct {
 	Exact     bool       `json:"exact"`
-	Mark      *time.Time `json:"mark,omitempty"`      // the log ends at this time; nil if timestamps of records have decided
-	Undecided *[2]uint64 `json:"undecided,omitempty"` // first and last global offset of left-out records that may be old enough
+	ClockTime *time.Time `json:"clock_time,omitempty"` // the log ends at this time; nil if timestamps of records have decided
+	Undecided *[2]uint64 `json:"undecided,omitempty"`  // first and last global offset of left-out records that may be old enough
 }
 
 // reportTime says how exactly the new log ends at a time.
 func (r *rebuilder) reportTime(src *rebuild.Source, until time.Time) {
 	undecided := src.Undecided.End - src.Undecided.First
-	report := &untilReport{Exact: !src.Mark.IsZero() && undecided == 0}
+	report := &untilReport{Exact: !src.ClockTime.IsZero() && undecided == 0}
 	r.result.Until = report
-	if src.Mark.IsZero() {
+	if src.ClockTime.IsZero() {
 		fmt.Fprintln(r.out, "Not exact: the servers had not written the time into the log yet. The timestamps that clients gave their records have decided.")
 	} else {
-		report.Mark = &src.Mark
+		report.ClockTime = &src.ClockTime
 	}
 	switch {
 	case report.Exact:
 		fmt.Fprintf(r.out, "Exact: of the records in the backup, the log has all that were appended until %s, and no later one.\n", until.Format(milliseconds))
-	case report.Mark != nil:
-		fmt.Fprintf(r.out, "Not exact: the log ends at %s, %v before the time that you gave.\n", src.Mark.Format(milliseconds), until.Sub(src.Mark))
+	case report.ClockTime != nil:
+		fmt.Fprintf(r.out, "Not exact: the log ends at %s, %v before the time that you gave.\n", src.ClockTime.Format(milliseconds), until.Sub(src.ClockTime))
 	}
 	if undecided > 0 {
 		report.Undecided = &[2]uint64{src.Undecided.First, src.Undecided.End - 1}

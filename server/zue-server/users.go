@@ -34,7 +34,7 @@ type usersReport struct {
 // requireAuthentication makes the new cluster refuse unauthenticated clients, even if it has no users. The topic of the users does that
 // for nodes that join later, and for backups of the new cluster.
 func requireAuthentication(src *rebuild.Source) {
-	src.Carry = &rebuild.Carry{Topic: statelog.Creation(wire.UsersTopic), Marker: server.LoginRequiredFile}
+	src.Carry = &rebuild.Carry{Topic: statelog.Creation(wire.UsersTopic), Marker: server.AuthRequiredFile}
 }
 
 func parseUsers(state rebuild.State) (*auth.Table, error) {

@@ -59,7 +59,7 @@ func (s running) upload(value string) {
 	require.NoError(s.t, err)
 	harness.Eventually(s.t, "the upload", func() error {
 		st, err := s.Status(s.t.Context())
-		if err == nil && (st.Bucket.EndOffset < st.EndOffset || st.Bucket.NewestBase == 0) {
+		if err == nil && (st.Bucket.EndOffset < st.EndOffset || st.Bucket.NewestBaseBackup == 0) {
 			return fmt.Errorf("%+v", st.Bucket)
 		}
 		return err
@@ -151,7 +151,7 @@ func newRevocations(t *testing.T) *revocations {
 	for _, name := range []string{"root", "leaver", "app"} {
 		require.NoError(t, s.AddUser(ctx, name, "old password"))
 	}
-	grant := api.Grant{Right: api.RightWrite, Pattern: "*"}
+	grant := api.Grant{Permission: api.PermissionWrite, Pattern: "*"}
 	require.NoError(t, s.Grant(ctx, "app", grant))
 	_, token, err := s.CreateToken(ctx, "root", client.TokenOptions{})
 	require.NoError(t, err)
@@ -234,7 +234,7 @@ func TestSalvageOfUsers(t *testing.T) {
 	require.Contains(t, succeeds(t, "salvage", dir, "--yes", "--accept-loss=users"), `user "app"`)
 
 	dir = damaged(wire.UsersTopic)
-	require.NoError(t, os.Remove(filepath.Join(dir, server.LoginRequiredFile)))
+	require.NoError(t, os.Remove(filepath.Join(dir, server.AuthRequiredFile)))
 	text := succeeds(t, "salvage", dir, "--yes", "--accept-loss=users")
 	require.Contains(t, text, "has the hashes")
 	require.NotContains(t, text, "- none")

@@ -139,7 +139,7 @@ func (r *rebuilder) verifyFiles(ctx context.Context, v *rebuild.Verifier, path s
 
 // verifyRepository verifies a bucket, a directory with backups, or one base backup in either.
 func (r *rebuilder) verifyRepository(ctx context.Context, v *rebuild.Verifier, path string) (*rebuild.Verdict, error) {
-	path, base := repository.CutBase(path)
+	path, base := repository.SplitLocation(path)
 	b, err := openLocation(ctx, "<backup>", path)
 	if err != nil {
 		return nil, err

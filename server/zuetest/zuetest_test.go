@@ -68,9 +68,9 @@ func TestTopicsAreOnAllNodes(t *testing.T) {
 func TestUsers(t *testing.T) {
 	t.Parallel()
 	c := Start(t, Nodes(3), Topic("orders", 1), Topic("payments", 1),
-		User("root", "secret 1"), User("shop", "secret 2", api.Grant{Right: api.RightWrite, Pattern: "orders"}))
+		User("root", "secret 1"), User("shop", "secret 2", api.Grant{Permission: api.PermissionWrite, Pattern: "orders"}))
 	for _, n := range c.local.Nodes {
-		require.True(t, n.Member.Status().Security.LoginRequired, "node %d", n.ID)
+		require.True(t, n.Member.Status().Security.AuthRequired, "node %d", n.ID)
 	}
 	shop := newKafka(t, c, kgo.SASL(scram.Auth{User: "shop", Pass: "secret 2"}.AsSha512Mechanism()))
 	require.NoError(t, produce(t, shop, "orders", "a book"))
@@ -279,7 +279,7 @@ func TestMisuse(t *testing.T) {
 		"Nodes(0): must be between 1 and 9": func(t testing.TB) { Start(t, Nodes(0)) },
 		`Topic("a b", 1): `:                 func(t testing.TB) { Start(t, Topic("a b", 1)) },
 		`User("root"): `:                    func(t testing.TB) { Start(t, User("root", "")) },
-		"the first user has all rights":     func(t testing.TB) { Start(t, User("a", "b", api.Grant{Right: api.RightRead, Pattern: "*"})) },
+		"the first user has all rights":     func(t testing.TB) { Start(t, User("a", "b", api.Grant{Permission: api.PermissionRead, Pattern: "*"})) },
 		"node 0: must be between 1 and 1":   func(t testing.TB) { Start(t).Stop(0) },
 		"node 1 is running":                 func(t testing.TB) { Start(t).Restart(1) },
 		"node 1 is not running":             func(t testing.TB) { crashed(t).Stop(1) },

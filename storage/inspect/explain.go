@@ -129,7 +129,7 @@ func headerDiagnosis(name string, pos int64, b []byte, want any) diagnosis {
 }
 
 // segmentDiagnosis explains the header of a segment. If known is true, the segment should follow at.
-func segmentDiagnosis(b []byte, at storage.Place, known bool) diagnosis {
+func segmentDiagnosis(b []byte, at storage.Position, known bool) diagnosis {
 	want, _ := layout.ParseSegmentHeader(b) // errors do not matter here
 	want.Magic, want.Version = layout.SegmentMagic, layout.Version
 	if known {
@@ -139,7 +139,7 @@ func segmentDiagnosis(b []byte, at storage.Place, known bool) diagnosis {
 }
 
 // footerDiagnosis explains the footer at pos. If known is true, last is the place after the segment's last entry.
-func footerDiagnosis(b []byte, pos int64, last storage.Place, known bool) diagnosis {
+func footerDiagnosis(b []byte, pos int64, last storage.Position, known bool) diagnosis {
 	want, _ := layout.ParseFooter(b, pos) // errors do not matter here
 	want.Magic, want.Version = layout.FooterMagic, layout.Version
 	if known {
@@ -183,12 +183,12 @@ func entryDiagnosis(w *layout.Walk, pos int64, bad error) diagnosis {
 
 // entryFields returns a Flaw for each impossible value in an entry's header. room is the number of bytes available for
 // the entry.
-func (s *structure) entryFields(at storage.Place, known bool, room int64) []Flaw {
+func (s *structure) entryFields(at storage.Position, known bool, room int64) []Flaw {
 	h := layout.DecodeEntryHeader(s.b)
 	want := h
 	want.Zeros = [3]byte{}
 	if known {
-		want.Index, want.Offset, want.Chain = at.Index+1, at.Offset, h.Link(at.Chain)
+		want.Index, want.Offset, want.ChainHash = at.Index+1, at.Offset, h.Link(at.ChainHash)
 	}
 	flaws := s.differs(want)
 	bad := func(name, want string, args ...any) {
@@ -201,7 +201,7 @@ func (s *structure) entryFields(at storage.Place, known bool, room int64) []Flaw
 	if !known && h.Index <= at.Index {
 		bad("index", "more than %d", at.Index)
 	}
-	if h.Mark >= h.Index {
+	if h.DurableIndex >= h.Index {
 		bad("durable mark", "less than the index, %d", h.Index)
 	}
 	if most := min(layout.MaxEntryBytes, room-layout.EntryHeaderSize); int64(h.BodyLen) > most {

@@ -116,7 +116,7 @@ func (x *indexCheck) entry(e *EntryItem, maxTime int64) {
 // reach compares the end of the index with the end of entry e.
 func (x *indexCheck) reach(e *EntryItem) {
 	stop := e.Position + e.Size
-	last := storage.Place{Index: e.Entry.Index, Term: e.Entry.Term, Offset: e.Entry.Offset + uint64(e.Entry.Span), Chain: e.Entry.Chain}
+	last := storage.Position{Index: e.Entry.Index, Term: e.Entry.Term, Offset: e.Entry.Offset + uint64(e.Entry.Span), ChainHash: e.Entry.ChainHash}
 	if stop > x.cover.End || stop == x.cover.End && layout.CanEnd(last, x.cover.Last, x.gaps) != nil {
 		x.wrong("it ends at position %d (offset %d), but no entry ends there", x.cover.End, x.cover.Last.Offset)
 	}

@@ -28,13 +28,13 @@ type StateItem struct {
 	Missing bool // the file does not exist, or was never written
 	// Copies has an error for each of the two copies that is damaged. A crash may damage one of them; nothing is lost
 	// then.
-	Copies        [2]error
-	Sequence      uint64        // of the copy that is used; each change increments it
-	Origin        storage.Place // the place before the first entry of the log
-	Reset         bool          // a reset to Origin was interrupted: all segments are void
-	storage.State               // what the log's user stores: Data and Shared
-	Mark          uint64        // all entries up to this index were durable; 0: unknown
-	MarkErr       error         // why Mark cannot be read; Mark is then 0
+	Copies          [2]error
+	Sequence        uint64           // of the copy that is used; each change increments it
+	Origin          storage.Position // the place before the first entry of the log
+	Reset           bool             // a reset to Origin was interrupted: all segments are void
+	storage.State                    // what the log's user stores: Data and Shared
+	DurableIndex    uint64           // all entries up to this index were durable; 0: unknown
+	DurableIndexErr error            // why Mark cannot be read; Mark is then 0
 
 	fingerprints layout.Fingerprints
 }
@@ -42,11 +42,11 @@ type StateItem struct {
 // SegmentItem is a segment. The items after it, up to the next SegmentItem, belong to it.
 type SegmentItem struct {
 	Path    string
-	Size    int64         // of the file, in bytes
-	Before  storage.Place // the place before its first entry; zero if Err is set
-	Created time.Time     // with a precision of 1 ms
-	Sealed  bool          // it has a footer
-	Cleaned bool          // entries may be missing: see [storage.Log.Clean]
+	Size    int64            // of the file, in bytes
+	Before  storage.Position // the place before its first entry; zero if Err is set
+	Created time.Time        // with a precision of 1 ms
+	Sealed  bool             // it has a footer
+	Cleaned bool             // entries may be missing: see [storage.Log.Clean]
 	// Void: the state file says that this segment does not belong to the log, or no longer does, or a cleaned segment has
 	// replaced it. The log will remove it when it is opened next. A walk does not visit its entries.
 	Void bool
@@ -75,8 +75,8 @@ type DamageItem struct {
 	Index    uint64 // the entry that should be here; 0: none, or unknown
 	Offset   uint64 // its first offset, if Index is not 0
 	Err      error  // the reason
-	// Mark proves that these bytes were durable. It is zero if their position proves it, as in a sealed segment.
-	Mark DurableMark
+	// DurableIndex proves that these bytes were durable. It is zero if their position proves it, as in a sealed segment.
+	DurableIndex DurableIndex
 	// Entry has Index, Span, Kind and a copy of Body if the range is one entry with a valid header, and a valid table without gaps.
 	// Its batches are damaged. Otherwise it is nil.
 	Entry *storage.Entry
@@ -96,18 +96,18 @@ func (d *DamageItem) Flaws() []Flaw { return d.diagnosis.flaws() }
 // GapItem reports missing entries: a segment does not follow the segment before it, or the origin in the state file. At
 // the end of the log, it reports that durable entries are missing there.
 type GapItem struct {
-	Path  string        // the segment after the gap; at the end, the directory
-	Want  storage.Place // the place before the gap
-	Found storage.Place // the place that the segment follows; at the end, zero
-	AtEnd bool
-	Mark  DurableMark // at the end: proves that there were more entries
+	Path         string           // the segment after the gap; at the end, the directory
+	Want         storage.Position // the place before the gap
+	Found        storage.Position // the place that the segment follows; at the end, zero
+	AtEnd        bool
+	DurableIndex DurableIndex // at the end: proves that there were more entries
 }
 
 // Corruption returns g as an error.
 func (g *GapItem) Corruption() *storage.CorruptionError {
 	reason := layout.Gap(g.Want, g.Found)
 	if g.AtEnd {
-		reason = fmt.Errorf("entries up to %d were durable, but are missing", g.Mark.Index)
+		reason = fmt.Errorf("entries up to %d were durable, but are missing", g.DurableIndex.Index)
 	}
 	return &storage.CorruptionError{Path: g.Path, Index: g.Want.Index + 1, Offset: g.Want.Offset, Reason: reason.Error()}
 }
@@ -122,9 +122,9 @@ type SpaceItem struct {
 	Used int64
 	Err  error // why there is no valid entry at From, if Used is not 0
 	// Next is the place that the next entry will follow.
-	Next storage.Place
-	// Mark is the highest durable mark in the log. It is not higher than Next.
-	Mark DurableMark
+	Next storage.Position
+	// DurableIndex is the highest durable mark in the log. It is not higher than Next.
+	DurableIndex DurableIndex
 
 	diagnosis diagnosis
 }
@@ -135,9 +135,9 @@ func (s *SpaceItem) Flaws() []Flaw { return s.diagnosis.flaws() }
 // FooterItem is the footer of a segment.
 type FooterItem struct {
 	Path     string
-	Position int64         // in the file
-	End      int64         // position after the last entry
-	Last     storage.Place // the place after the last entry
+	Position int64            // in the file
+	End      int64            // position after the last entry
+	Last     storage.Position // the place after the last entry
 	// MaxTime is the largest timestamp of the segment's records, in milliseconds since the Unix epoch. It is valid if
 	// HasTime is true.
 	MaxTime int64
@@ -165,12 +165,12 @@ func (h IndexHealth) String() string {
 type IndexItem struct {
 	Path   string
 	Health IndexHealth
-	Err    error         // why it is wrong or cannot be read
-	Count  int           // number of points
-	End    int64         // position in the segment up to which it covers the entries
-	Last   storage.Place // the place at End
+	Err    error            // why it is wrong or cannot be read
+	Count  int              // number of points
+	End    int64            // position in the segment up to which it covers the entries
+	Last   storage.Position // the place at End
 
-	base storage.Place
+	base storage.Position
 	b    []byte
 }
 
@@ -201,34 +201,34 @@ func (x *IndexItem) point(i int) IndexPoint {
 		Record: int64(p.Record), Before: p.Before, HasTime: p.Before != layout.NoTime}
 }
 
-// MarkSource says which part of a log contains a durable mark.
-type MarkSource int
+// DurableIndexSource says which part of a log contains a durable mark.
+type DurableIndexSource int
 
 // The sources of durable marks.
 const (
-	MarkNone   MarkSource = iota // there is no mark
-	MarkState                    // the state file
-	MarkEntry                    // the header of an entry
-	MarkFooter                   // the footer of a segment
+	SourceNone   DurableIndexSource = iota // there is no mark
+	SourceState                            // the state file
+	SourceEntry                            // the header of an entry
+	SourceFooter                           // the footer of a segment
 )
 
-// DurableMark is a statement in a log's files that all entries up to an index were durable. It distinguishes damage
-// from writes that a crash interrupted. The zero DurableMark is no mark.
-type DurableMark struct {
+// DurableIndex is a statement in a log's files that all entries up to an index were durable. It distinguishes damage
+// from writes that a crash interrupted. The zero DurableIndex is no mark.
+type DurableIndex struct {
 	Index    uint64
-	Source   MarkSource
+	Source   DurableIndexSource
 	Path     string // of the file that contains the mark
 	Position int64  // in that file: of the entry header or the footer
 }
 
 // String returns a sentence that says where the mark is.
-func (m DurableMark) String() string {
+func (m DurableIndex) String() string {
 	switch m.Source {
-	case MarkState:
+	case SourceState:
 		return fmt.Sprintf("the state file says that entries up to %d were durable", m.Index)
-	case MarkEntry:
+	case SourceEntry:
 		return fmt.Sprintf("the entry header at position %d of %s says that entries up to %d were durable", m.Position, m.Path, m.Index)
-	case MarkFooter:
+	case SourceFooter:
 		return fmt.Sprintf("the footer at position %d of %s says that entries up to %d were durable", m.Position, m.Path, m.Index)
 	default:
 		return "there is no durable mark"

@@ -33,7 +33,7 @@ type segmentCheck struct {
 
 	seed    layout.Seed
 	gaps    bool
-	at      storage.Place // after the last entry so far
+	at      storage.Position // after the last entry so far
 	maxTime int64
 }
 

@@ -43,13 +43,13 @@ func (t *tailWalk) mayEnd(pos int64, why error) (bool, error) {
 	if err := t.d.lookAhead(w); err != nil {
 		return false, err
 	}
-	if t.d.mark.Source == MarkState && t.d.mark.Index > w.At.Index {
+	if t.d.mark.Source == SourceState && t.d.mark.Index > w.At.Index {
 		// The end of the log may have been cut off, which lowers the mark in the state file. Read it again.
 		now, err := readState(t.d.fs, t.d.state.Path)
 		if err != nil {
 			return false, err
 		}
-		t.d.mark.Index = min(t.d.mark.Index, now.Mark)
+		t.d.mark.Index = min(t.d.mark.Index, now.DurableIndex)
 	}
 	// A segment's file gets its name when the first entry is durable, so a segment cannot be empty.
 	return t.d.mark.Index <= w.At.Index && pos > layout.SegmentHeaderSize && !w.Gaps, nil
@@ -93,7 +93,7 @@ func (d *dirWalk) next() *walkedSegment {
 // highest one in them. It returns the position after the last byte that is not zero.
 func (d *dirWalk) lookBeyond(w *layout.Walk, path string, pos int64) (used int64) {
 	return w.Beyond(pos, func(at int64, mark uint64) {
-		d.raise(DurableMark{Index: mark, Source: MarkEntry, Path: path, Position: at})
+		d.raise(DurableIndex{Index: mark, Source: SourceEntry, Path: path, Position: at})
 	})
 }
 
@@ -143,7 +143,7 @@ func (t *tailWalk) finish(stop int64, why error) error {
 		return nil
 	}
 	d.ended = true
-	item := SpaceItem{Path: s.path, From: stop, To: max(s.size, stop), Next: w.At, Mark: d.mark}
+	item := SpaceItem{Path: s.path, From: stop, To: max(s.size, stop), Next: w.At, DurableIndex: d.mark}
 	if item.Used = max(t.used-stop, 0); item.Used > 0 {
 		item.Err = why
 		item.diagnosis = entryDiagnosis(w, stop, why)

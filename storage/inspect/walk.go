@@ -111,9 +111,9 @@ type dirWalk struct {
 	now         int // position in segments of the current segment
 
 	// at is the place that the walk has reached. If known is false, the next entry comes there or later.
-	at    storage.Place
+	at    storage.Position
 	known bool
-	mark  DurableMark // the highest one in the parts read so far
+	mark  DurableIndex // the highest one in the parts read so far
 	// ended: the log may end at this place. lost: the bytes after it are damaged, and this has been reported.
 	ended, lost bool
 	beyond      bool   // the log ended before the current segment
@@ -142,14 +142,14 @@ type walkedSegment struct {
 // cleaned reports whether entries of the segment may be missing: see [storage.Log.Clean].
 func (s *walkedSegment) cleaned() bool { return s.header.Flags&layout.FlagCleaned != 0 }
 
-func (s *walkedSegment) footerMark() DurableMark {
+func (s *walkedSegment) footerMark() DurableIndex {
 	if !s.sealed {
-		return DurableMark{}
+		return DurableIndex{}
 	}
-	return DurableMark{Index: s.footer.Last.Index, Source: MarkFooter, Path: s.path, Position: s.size - layout.FooterSize}
+	return DurableIndex{Index: s.footer.Last.Index, Source: SourceFooter, Path: s.path, Position: s.size - layout.FooterSize}
 }
 
-func (d *dirWalk) raise(m DurableMark) {
+func (d *dirWalk) raise(m DurableIndex) {
 	if m.Index > d.mark.Index {
 		d.mark = m
 	}
@@ -162,11 +162,11 @@ func (d *dirWalk) readState() error {
 		if d.state, err = readState(d.fs, filepath.Join(d.dir, layout.StateName)); err != nil {
 			return err
 		}
-		if d.state.Copies == [2]error{} && d.state.MarkErr == nil {
+		if d.state.Copies == [2]error{} && d.state.DurableIndexErr == nil {
 			break
 		}
 	}
-	d.raise(DurableMark{Index: d.state.Mark, Source: MarkState, Path: d.state.Path, Position: layout.MarkAt})
+	d.raise(DurableIndex{Index: d.state.DurableIndex, Source: SourceState, Path: d.state.Path, Position: layout.DurableIndexAt})
 	if d.state.Reset {
 		d.mark.Index = min(d.mark.Index, d.state.Origin.Index)
 	}
@@ -177,7 +177,7 @@ func (d *dirWalk) readState() error {
 func readState(fsys vfs.FS, path string) (StateItem, error) {
 	s, err := layout.ReadState(fsys, path)
 	return StateItem{Path: path, Missing: s.Sequence == 0 && s.Copies == [2]error{}, Copies: s.Copies, Sequence: s.Sequence,
-		Origin: s.Origin, Reset: s.Reset, State: s.User, Mark: s.Mark, MarkErr: s.MarkErr, fingerprints: s.Fingerprints}, err
+		Origin: s.Origin, Reset: s.Reset, State: s.User, DurableIndex: s.DurableIndex, DurableIndexErr: s.DurableIndexErr, fingerprints: s.Fingerprints}, err
 }
 
 // list finds the segments and reads their headers and footers.
@@ -273,7 +273,7 @@ func (d *dirWalk) begin() error {
 	if !errors.Is(bad, storage.ErrVersion) {
 		bad = errors.New("both copies of the state are damaged")
 	}
-	return d.visitor(&DamageItem{Path: d.state.Path, To: layout.MarkAt, Err: bad})
+	return d.visitor(&DamageItem{Path: d.state.Path, To: layout.DurableIndexAt, Err: bad})
 }
 
 // segment walks through the current segment.
@@ -469,10 +469,10 @@ func findSeed(w *layout.Walk, s *walkedSegment) bool {
 // entry visits an entry of the current segment.
 func (d *dirWalk) entry(pos int64, h layout.EntryHeader, body []byte) error {
 	path := d.segments[d.now].path
-	d.raise(DurableMark{Index: h.Mark, Source: MarkEntry, Path: path, Position: pos})
+	d.raise(DurableIndex{Index: h.DurableIndex, Source: SourceEntry, Path: path, Position: pos})
 	d.item = EntryItem{Path: path, Position: pos, Size: layout.EntrySize(h.BodyLen), Resumed: !d.walk.Known,
 		Entry: storage.Entry{Index: h.Index, Term: h.Term, Offset: h.Offset, Span: h.Span, Kind: storage.Kind(h.Kind), Body: body,
-			Checksum: h.BodyCRC, Born: h.BornCRC, Chain: h.Chain, Mark: h.Mark}}
+			Checksum: h.BodyCRC, Born: h.BornCRC, ChainHash: h.ChainHash, DurableIndex: h.DurableIndex}}
 	d.index.entry(&d.item, d.maxTime)
 	d.maxTime = max(d.maxTime, layout.MaxTime(h.Kind, body))
 	return d.visitor(&d.item)
@@ -484,7 +484,7 @@ func (d *dirWalk) damage(bad layout.Damage) error {
 	item := DamageItem{Path: d.segments[d.now].path, From: bad.From, To: bad.To, Index: bad.Index, Offset: bad.Offset, Err: bad.Err,
 		Entry: d.damagedEntry(&bad), diagnosis: entryDiagnosis(d.walk, bad.From, bad.Err)}
 	if d.mark.Index > d.walk.At.Index { // otherwise the mark says nothing about these bytes
-		item.Mark = d.mark
+		item.DurableIndex = d.mark
 	}
 	return d.visitor(&item)
 }
@@ -529,12 +529,12 @@ func (d *dirWalk) end() error {
 	if d.mark.Index <= d.at.Index || d.lost || d.beyond {
 		return nil
 	}
-	if d.mark.Source == MarkState {
+	if d.mark.Source == SourceState {
 		// The end of the log may have been cut off, which lowers the mark in the state file. Read it again.
 		now, err := readState(d.fs, d.state.Path)
-		if err != nil || now.Mark <= d.at.Index || now.Origin != d.state.Origin {
+		if err != nil || now.DurableIndex <= d.at.Index || now.Origin != d.state.Origin {
 			return err
 		}
 	}
-	return d.visitor(&GapItem{Path: d.dir, Want: d.at, AtEnd: true, Mark: d.mark})
+	return d.visitor(&GapItem{Path: d.dir, Want: d.at, AtEnd: true, DurableIndex: d.mark})
 }

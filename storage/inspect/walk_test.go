@@ -168,7 +168,7 @@ func TestWalkWhole(t *testing.T) {
 	for _, x := range w.indexes {
 		require.Equal(t, IndexGood, x.Health, x.Err)
 	}
-	require.EqualValues(t, n, w.state.Mark)
+	require.EqualValues(t, n, w.state.DurableIndex)
 	require.Zero(t, w.spaces[0].Used)
 	require.EqualValues(t, n, w.spaces[0].Next.Index)
 	require.Empty(t, w.report.Damage)
@@ -268,7 +268,7 @@ func TestWalkState(t *testing.T) {
 	path := filepath.Join("log", layout.StateName)
 	b := memRead(t, disk, path)
 	for pos := range b {
-		if b[pos] == 0 && pos%layout.StateSlot > stateUsed+layout.MarkSize && pos%97 != 0 {
+		if b[pos] == 0 && pos%layout.StateSlot > stateUsed+layout.DurableIndexSize && pos%97 != 0 {
 			continue // unused space
 		}
 		memWrite(t, disk, path, []byte{b[pos] ^ 0x40}, int64(pos))
@@ -278,7 +278,7 @@ func TestWalkState(t *testing.T) {
 		require.Len(t, w.entries, 9)
 		require.Equal(t, pos < stateUsed, w.state.Copies[0] != nil, pos)
 		require.Equal(t, pos >= layout.StateSlot && pos < layout.StateSlot+stateUsed, w.state.Copies[1] != nil, pos)
-		require.Equal(t, pos >= layout.MarkAt && pos < layout.MarkAt+layout.MarkSize, w.state.MarkErr != nil, pos)
+		require.Equal(t, pos >= layout.DurableIndexAt && pos < layout.DurableIndexAt+layout.DurableIndexSize, w.state.DurableIndexErr != nil, pos)
 	}
 	memWrite(t, disk, path, []byte{1}, 20)
 	memWrite(t, disk, path, []byte{1}, layout.StateSlot+20)
@@ -363,7 +363,7 @@ func TestWalkMissingSegment(t *testing.T) {
 			require.Len(t, w.entries, n-7)
 		} else {
 			require.True(t, g.AtEnd)
-			require.Equal(t, DurableMark{Index: n, Source: MarkState, Path: "log/state", Position: layout.MarkAt}, g.Mark)
+			require.Equal(t, DurableIndex{Index: n, Source: SourceState, Path: "log/state", Position: layout.DurableIndexAt}, g.DurableIndex)
 			require.Len(t, w.entries, 21)
 		}
 	}
@@ -403,7 +403,7 @@ func TestWalkTail(t *testing.T) {
 				require.Len(t, w.damage, 1)
 				require.Equal(t, e.Position, w.damage[0].From)
 				require.EqualValues(t, n, w.damage[0].Index)
-				require.Equal(t, MarkState, w.damage[0].Mark.Source)
+				require.Equal(t, SourceState, w.damage[0].DurableIndex.Source)
 
 				// Damage the entry before the last one: the last one's header proves that it was durable.
 				require.NoError(t, disk.Remove("log/state"))
@@ -416,7 +416,7 @@ func TestWalkTail(t *testing.T) {
 				w = walk(t, disk, "log")
 				require.Len(t, w.entries, n-1)
 				require.Len(t, w.damage, 1)
-				require.Equal(t, MarkEntry, w.damage[0].Mark.Source)
+				require.Equal(t, SourceEntry, w.damage[0].DurableIndex.Source)
 				require.Equal(t, e.Position, w.damage[0].From)
 				require.Equal(t, e.Position+e.Size, w.damage[0].To)
 				require.Zero(t, w.report.Torn)
@@ -461,7 +461,7 @@ func TestWalkFooter(t *testing.T) {
 	require.Len(t, w.footers, 3)
 	require.EqualValues(t, len(whole)-layout.FooterSize, w.footers[1].Position)
 
-	wrong := layout.Footer{End: w.footers[1].End, Last: storage.Place{Index: 14, Term: 1, Offset: 14, Chain: 5}, MaxTime: 1}
+	wrong := layout.Footer{End: w.footers[1].End, Last: storage.Position{Index: 14, Term: 1, Offset: 14, ChainHash: 5}, MaxTime: 1}
 	copy(whole[len(whole)-layout.FooterSize:], wrong.Encode())
 	f, err = disk.Open(path, true)
 	require.NoError(t, err)
@@ -577,7 +577,7 @@ func TestWalkVoid(t *testing.T) {
 	require.Len(t, w.entries, 11)
 	require.Equal(t, 1, w.report.Beyond)
 
-	s = layout.State{Sequence: 101, Origin: storage.Place{Index: 100, Term: 1, Offset: 90}, Reset: true}
+	s = layout.State{Sequence: 101, Origin: storage.Position{Index: 100, Term: 1, Offset: 90}, Reset: true}
 	memWrite(t, disk, "log/state", s.Encode(), 0)
 	w = walk(t, disk, "log")
 	require.Empty(t, w.report.Damage)
@@ -689,9 +689,9 @@ func TestWalkAfterCrash(t *testing.T) {
 			case 1:
 				require.NoError(t, l.Sync())
 			case 2:
-				require.NoError(t, l.TruncateSuffix(max(l.LastPlace().Index, 3)-3))
+				require.NoError(t, l.TruncateSuffix(max(l.LastPosition().Index, 3)-3))
 			case 3:
-				require.NoError(t, l.TruncatePrefix(l.LastPlace().Index/2))
+				require.NoError(t, l.TruncatePrefix(l.LastPosition().Index/2))
 			}
 		}
 		disk = disk.Crash(rng)
@@ -699,9 +699,9 @@ func TestWalkAfterCrash(t *testing.T) {
 		require.Empty(t, w.report.Damage, "seed %d", seed)
 		o.FS = disk
 		l = open(t, "log", o)
-		require.EqualValues(t, l.LastPlace().Index-l.FirstPlace().Index, len(w.entries), "seed %d", seed)
+		require.EqualValues(t, l.LastPosition().Index-l.FirstPosition().Index, len(w.entries), "seed %d", seed)
 		for i, e := range w.entries {
-			require.Equal(t, l.FirstPlace().Index+1+uint64(i), e.Entry.Index, "seed %d", seed)
+			require.Equal(t, l.FirstPosition().Index+1+uint64(i), e.Entry.Index, "seed %d", seed)
 		}
 		if w.report.Beyond == 0 {
 			require.Equal(t, l.Recovery().Torn, w.report.Torn, "seed %d", seed)
@@ -763,7 +763,7 @@ func FuzzWalkSegment(f *testing.F) {
 	require.NoError(f, err)
 	end := l.Metrics().Bytes + layout.SegmentHeaderSize
 	b := memRead(f, disk, "log/"+layout.SegmentName(1))[:end]
-	footer := layout.Footer{End: int64(end), Last: l.LastPlace(), MaxTime: manual().Now().UnixMilli()}
+	footer := layout.Footer{End: int64(end), Last: l.LastPosition(), MaxTime: manual().Now().UnixMilli()}
 	sealed := append(bytes.Clone(b), make([]byte, layout.FooterAt(footer.End)-footer.End)...)
 	sealed = append(sealed, footer.Encode()...)
 	for _, b := range [][]byte{b, sealed} {

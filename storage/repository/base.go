@@ -34,15 +34,15 @@ var (
 	segmentKey = regexp.MustCompile(`^` + segmentDir + `/([^/]+)/(\d{20}\.log)-[0-9a-f]{16}$`)
 )
 
-// Base is a snapshot of a log.
-type Base struct {
+// BaseBackup is a snapshot of a log.
+type BaseBackup struct {
 	// Name has a number that grows from base to base, and Time.
 	Name string
 	// Time is just after the snapshot was taken.
 	Time time.Time
 	// Cluster has written the base, and End is the place after its last entry. Both are zero if the manifest is damaged.
 	Cluster Cluster
-	End     storage.Place
+	End     storage.Position
 	// Err says why the base cannot be restored, as far as a listing shows that. It wraps ErrMissing or ErrChanged.
 	Err error
 
@@ -78,23 +78,23 @@ type open struct {
 }
 
 // Key returns the key of the manifest.
-func (b *Base) Key() string { return baseDir + "/" + b.Name }
+func (b *BaseBackup) Key() string { return baseDir + "/" + b.Name }
 
 // Size returns the bytes of the base's segments.
-func (b *Base) Size() (bytes int64) {
+func (b *BaseBackup) Size() (bytes int64) {
 	for _, f := range b.manifest.Files {
 		bytes += f.Size
 	}
 	return bytes
 }
 
-// Origin returns BaseOptions.Origin, or 0 if the manifest is damaged.
-func (b *Base) Origin() Cluster { return b.manifest.Origin }
+// Origin returns BaseBackupOptions.Origin, or 0 if the manifest is damaged.
+func (b *BaseBackup) Origin() Cluster { return b.manifest.Origin }
 
-func (b *Base) readable() bool { return b.manifest.Version != 0 }
+func (b *BaseBackup) readable() bool { return b.manifest.Version != 0 }
 
-// CutBase splits the location of a manifest into the location of its repository and the name of its base. For other locations, name is empty.
-func CutBase(location string) (repository, name string) {
+// SplitLocation splits the location of a manifest into the location of its repository and the name of its base. For other locations, name is empty.
+func SplitLocation(location string) (repository, name string) {
 	dir, name := path.Split(location)
 	repository, found := strings.CutSuffix("/"+dir, "/"+baseDir+"/")
 	if !found || !baseName.MatchString(name) {
@@ -107,7 +107,7 @@ func CutBase(location string) (repository, name string) {
 }
 
 // parseBaseKey returns a base without its manifest, or false if the key is not that of a manifest.
-func parseBaseKey(key string) (*Base, bool) {
+func parseBaseKey(key string) (*BaseBackup, bool) {
 	name, found := strings.CutPrefix(key, baseDir+"/")
 	match := baseName.FindStringSubmatch(name)
 	if !found || match == nil {
@@ -115,11 +115,11 @@ func parseBaseKey(key string) (*Base, bool) {
 	}
 	number, _ := strconv.ParseInt(match[1], 10, 64) // it has at most 15 digits
 	at, err := time.Parse(timeFormat, match[2])
-	return &Base{Name: name, Time: at, number: number}, err == nil
+	return &BaseBackup{Name: name, Time: at, number: number}, err == nil
 }
 
 // senderOf returns the base that has sent a segment, without its manifest, or false if the key is not that of a segment.
-func senderOf(key string) (*Base, bool) {
+func senderOf(key string) (*BaseBackup, bool) {
 	match := segmentKey.FindStringSubmatch(key)
 	if match == nil {
 		return nil, false
@@ -128,7 +128,7 @@ func senderOf(key string) (*Base, bool) {
 }
 
 // read reads the manifest. It records damage in b.Err.
-func (b *Base) read(ctx context.Context, from bucket.Bucket) error {
+func (b *BaseBackup) read(ctx context.Context, from bucket.Bucket) error {
 	var m manifest
 	err := getJSON(ctx, from, b.Key(), &m)
 	invalid := func(f file) bool { return !segmentKey.MatchString(f.Key) || !fs.ValidPath(f.Key) || !validSize(f.Size) }
@@ -139,7 +139,7 @@ func (b *Base) read(ctx context.Context, from bucket.Bucket) error {
 		b.Err = err
 		return nil
 	}
-	b.manifest, b.Cluster, b.End = m, m.Cluster, storage.Place(m.End)
+	b.manifest, b.Cluster, b.End = m, m.Cluster, storage.Position(m.End)
 	return err
 }
 
@@ -213,8 +213,8 @@ func (w smallWrites) Write(data []byte) (int, error) {
 
 func isSegment(name string) bool { return strings.HasSuffix(name, ".log") }
 
-// BaseOptions describe a new base.
-type BaseOptions struct {
+// BaseBackupOptions describe a new base.
+type BaseBackupOptions struct {
 	Transfer
 	// Cluster and Time describe the base. Time must not be before the snapshot.
 	Cluster Cluster
@@ -231,12 +231,12 @@ type BaseOptions struct {
 	Confirm func() error
 }
 
-// WriteBase stores a snapshot as the newest base, and adds it to c. It returns the base, and the bytes of the segments that it has sent. It
+// WriteBaseBackup stores a snapshot as the newest base, and adds it to c. It returns the base, and the bytes of the segments that it has sent. It
 // verifies these, but not the segments that the repository has already. After an error, c is out of date; the next call, with a new survey,
 // does not send complete objects again.
 //
 // Errors: an error of the source; a [*storage.CorruptionError] if it is damaged; [ErrForeign].
-func (c *Contents) WriteBase(ctx context.Context, source Source, o BaseOptions) (base *Base, sent int64, err error) {
+func (c *Contents) WriteBaseBackup(ctx context.Context, source Source, o BaseBackupOptions) (base *BaseBackup, sent int64, err error) {
 	if err := errors.Join(c.CheckOwner(o.Cluster), source.Check()); err != nil {
 		return nil, 0, err
 	}
@@ -246,7 +246,7 @@ func (c *Contents) WriteBase(ctx context.Context, source Source, o BaseOptions) 
 			ErrForeign, newest.manifest.Origin, o.Origin)
 	}
 	at := o.Time.UTC().Truncate(time.Millisecond)
-	base = &Base{Name: fmt.Sprintf("%06d-%s", c.lastNumber+1, at.Format(timeFormat)), Time: at, Cluster: o.Cluster, number: c.lastNumber + 1}
+	base = &BaseBackup{Name: fmt.Sprintf("%06d-%s", c.lastNumber+1, at.Format(timeFormat)), Time: at, Cluster: o.Cluster, number: c.lastNumber + 1}
 	w := baseWriter{contents: c, source: &source, base: base, reusable: c.reusable()}
 	base.manifest = manifest{document: document{version}, Cluster: o.Cluster, Origin: o.Origin, Confirmed: o.Confirmed}
 	if err := w.plan(); err != nil {
@@ -276,7 +276,7 @@ func (c *Contents) WriteBase(ctx context.Context, source Source, o BaseOptions) 
 	for _, f := range w.missing {
 		c.segments[f.Key] = bucket.Object{Key: f.Key, Size: f.Size + trailerBytes, Modified: at}
 	}
-	c.Bases, c.lastNumber = append(c.Bases, base), base.number
+	c.BaseBackups, c.lastNumber = append(c.BaseBackups, base), base.number
 	return base, sent, nil
 }
 
@@ -303,7 +303,7 @@ func (c *Contents) reusable() map[string]file {
 type baseWriter struct {
 	contents *Contents
 	source   *Source
-	base     *Base
+	base     *BaseBackup
 	reusable map[string]file
 	missing  []missingFile
 }

@@ -37,7 +37,7 @@ func TestOpenSegmentIsSentInParts(t *testing.T) {
 	f.requireParts(maxParts+2, 2)
 
 	keys := f.keys("")
-	_, _, err := f.writeBase(f.survey(), BaseOptions{IfChanged: true})
+	_, _, err := f.writeBase(f.survey(), BaseBackupOptions{IfChanged: true})
 	require.NoError(t, err)
 	require.Equal(t, keys, f.keys(""))
 
@@ -78,9 +78,9 @@ func TestInterruptedBaseIsResumed(t *testing.T) {
 	for stored := 1; ; stored++ {
 		c := f.survey()
 		require.Equal(t, stored > 1, c.Interrupted())
-		require.Empty(t, c.Bases)
+		require.Empty(t, c.BaseBackups)
 		c.bucket = failAfter(f.memory, 1)
-		base, sent, err := f.writeBase(c, BaseOptions{})
+		base, sent, err := f.writeBase(c, BaseBackupOptions{})
 		require.Len(t, f.keys(""), stored)
 		if err == nil {
 			require.Greater(t, stored, 3)
@@ -106,7 +106,7 @@ func TestDamagedPartIsNotSent(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, file.WriteSync([]byte("x"), int64(bytes.Index(data, []byte("record 5")))))
 	keys := f.keys("")
-	_, _, err = f.writeBase(f.survey(), BaseOptions{})
+	_, _, err = f.writeBase(f.survey(), BaseBackupOptions{})
 	require.ErrorAs(t, err, new(*storage.CorruptionError))
 	require.Equal(t, keys, f.keys(""))
 }
@@ -128,11 +128,11 @@ func TestSourceCheck(t *testing.T) {
 
 func TestCutBase(t *testing.T) {
 	for before, want := range map[string]string{"": ".", "/": "/", "a/": "a", "/a/base/": "/a/base", "s3://b/": "s3://b", "file:///a/": "file:///a"} {
-		repository, name := CutBase(before + "base/" + firstBase)
+		repository, name := SplitLocation(before + "base/" + firstBase)
 		require.Equal(t, []string{want, firstBase}, []string{repository, name})
 	}
 	for _, location := range []string{"", "base", "a/base/x", firstBase, "database/" + firstBase} {
-		repository, name := CutBase(location)
+		repository, name := SplitLocation(location)
 		require.Equal(t, []string{location, ""}, []string{repository, name})
 	}
 }
@@ -146,7 +146,7 @@ func TestOwner(t *testing.T) {
 	for _, f.cluster = range []Cluster{0, 2} {
 		require.ErrorContains(t, CheckOwner(t.Context(), f.memory, f.cluster), "belongs to cluster 00000000000000c1")
 		require.ErrorIs(t, Acquire(t.Context(), f.memory, f.cluster), ErrForeign)
-		_, _, err := f.writeBase(f.survey(), BaseOptions{})
+		_, _, err := f.writeBase(f.survey(), BaseBackupOptions{})
 		require.ErrorIs(t, err, ErrForeign)
 	}
 	require.Equal(t, keys, f.keys(""))

@@ -33,14 +33,14 @@ func IsIn(dir string) bool {
 
 // Contents is what a repository had during a survey. Its methods must not be called concurrently.
 type Contents struct {
-	// Bases has the oldest base first.
-	Bases []*Base
+	// BaseBackups has the oldest base first.
+	BaseBackups []*BaseBackup
 
 	bucket     bucket.Bucket
 	heads      []Cluster
-	head       storage.Place // that the owner's head confirms
-	headErr    error         // why that is unknown
-	pieces     pieces        // of the owner
+	head       storage.Position // that the owner's head confirms
+	headErr    error            // why that is unknown
+	pieces     pieces           // of the owner
 	segments   map[string]bucket.Object
 	tiered     TieredSizes
 	markers    DamageMarkers   // see AvoidDamaged
@@ -49,9 +49,9 @@ type Contents struct {
 	strays     []bucket.Object // unfinished files, and objects of CheckAccess
 }
 
-// Survey lists a repository, and reads its manifests. It ignores objects whose keys it does not know. Damage is in the result, and no error.
+// List lists a repository, and reads its manifests. It ignores objects whose keys it does not know. Damage is in the result, and no error.
 // The error wraps storage.ErrVersion if a later version has written the repository.
-func Survey(ctx context.Context, b bucket.Bucket, t Transfer) (*Contents, error) {
+func List(ctx context.Context, b bucket.Bucket, t Transfer) (*Contents, error) {
 	c, err := survey(ctx, b, t)
 	if err == nil && len(c.Problems()) > 0 { // a listing is no snapshot, so a writer can make objects look missing
 		c, err = survey(ctx, b, t)
@@ -76,16 +76,16 @@ func survey(ctx context.Context, b bucket.Bucket, t Transfer) (*Contents, error)
 		}
 		confirmed[cluster], damage[cluster] = h.Confirmed, err
 	}
-	if err := c.readBases(ctx, t); err != nil {
+	if err := c.readBaseBackups(ctx, t); err != nil {
 		return nil, err
 	}
 	if owner := c.Owner(); owner != 0 {
-		c.head, c.headErr = storage.Place(confirmed[owner]), damage[owner]
+		c.head, c.headErr = storage.Position(confirmed[owner]), damage[owner]
 		if !slices.Contains(c.heads, owner) {
 			c.headErr = missing(headKey(owner))
 		}
 	}
-	if err := cmp.Or(c.listPieces(ctx), c.listSegments(ctx)); err != nil {
+	if err := cmp.Or(c.listArchivedSegments(ctx), c.listSegments(ctx)); err != nil {
 		return nil, err
 	}
 	tiered, err := c.list(ctx, tierDir)
@@ -109,25 +109,25 @@ func (c *Contents) list(ctx context.Context, dir string) ([]bucket.Object, error
 	}), err
 }
 
-func (c *Contents) readBases(ctx context.Context, t Transfer) error {
+func (c *Contents) readBaseBackups(ctx context.Context, t Transfer) error {
 	manifests, err := c.list(ctx, baseDir)
 	if err != nil {
 		return err
 	}
 	for _, m := range manifests {
 		if base, ok := parseBaseKey(m.Key); ok {
-			c.Bases, c.lastNumber = append(c.Bases, base), max(c.lastNumber, base.number)
+			c.BaseBackups, c.lastNumber = append(c.BaseBackups, base), max(c.lastNumber, base.number)
 		}
 	}
-	err = t.each(ctx, len(c.Bases), func(ctx context.Context, i int) error { return c.Bases[i].read(ctx, c.bucket) })
+	err = t.each(ctx, len(c.BaseBackups), func(ctx context.Context, i int) error { return c.BaseBackups[i].read(ctx, c.bucket) })
 	// Two leaders can use the same number, and their clocks do not say which base is later.
-	slices.SortStableFunc(c.Bases, func(a, b *Base) int {
+	slices.SortStableFunc(c.BaseBackups, func(a, b *BaseBackup) int {
 		return cmp.Or(cmp.Compare(a.number, b.number), cmp.Compare(a.End.Index, b.End.Index))
 	})
 	return err
 }
 
-func (c *Contents) listPieces(ctx context.Context) error {
+func (c *Contents) listArchivedSegments(ctx context.Context) error {
 	owner := c.Owner()
 	for _, cluster := range c.heads {
 		if cluster != owner {
@@ -136,7 +136,7 @@ func (c *Contents) listPieces(ctx context.Context) error {
 	}
 	objects, err := c.list(ctx, logDir)
 	for _, o := range objects {
-		if p, ok := parsePiece(o); ok && p.Cluster == owner {
+		if p, ok := parseArchivedSegment(o); ok && p.Cluster == owner {
 			c.pieces = append(c.pieces, p)
 		}
 	}
@@ -151,13 +151,13 @@ func (c *Contents) listSegments(ctx context.Context) error {
 			c.segments[o.Key], c.lastNumber = o, max(c.lastNumber, sender.number)
 		}
 	}
-	c.checkBases()
+	c.checkBaseBackups()
 	return err
 }
 
-// checkBases sets the error of each base with a missing or damaged file.
-func (c *Contents) checkBases() {
-	for _, base := range c.Bases {
+// checkBaseBackups sets the error of each base with a missing or damaged file.
+func (c *Contents) checkBaseBackups() {
+	for _, base := range c.BaseBackups {
 		for _, f := range base.manifest.Files {
 			if base.Err == nil {
 				base.Err = c.check(f)
@@ -176,8 +176,8 @@ func (c *Contents) check(f file) error {
 }
 
 // newest returns the newest base with a readable manifest, or nil.
-func (c *Contents) newest() *Base {
-	for _, base := range slices.Backward(c.Bases) {
+func (c *Contents) newest() *BaseBackup {
+	for _, base := range slices.Backward(c.BaseBackups) {
 		if base.readable() {
 			return base
 		}
@@ -230,16 +230,16 @@ func (c *Contents) Size() int64 {
 
 // Range is a part of the log's history in which a restore can end anywhere.
 type Range struct {
-	// Bases has at least one base. The range begins with the first one.
-	Bases []*Base
+	// BaseBackups has at least one base. The range begins with the first one.
+	BaseBackups []*BaseBackup
 	// End is the place at which the range ends, and Until the time of its last upload.
-	End   storage.Place
+	End   storage.Position
 	Until time.Time
 }
 
 // Ranges returns what can be restored, oldest first, as far as a listing shows that. Each base without pieces is a range.
 func (c *Contents) Ranges() (ranges []Range) {
-	for _, base := range c.Bases {
+	for _, base := range c.BaseBackups {
 		if base.Err != nil {
 			continue
 		}
@@ -251,7 +251,7 @@ func (c *Contents) Ranges() (ranges []Range) {
 			}
 		}
 		r := &ranges[len(ranges)-1]
-		r.Bases = append(r.Bases, base)
+		r.BaseBackups = append(r.BaseBackups, base)
 		if base.Time.After(r.Until) {
 			r.Until = base.Time
 		}
@@ -265,7 +265,7 @@ func (c *Contents) Problems() (problems []error) {
 		problems = append(problems, c.headErr)
 	}
 	var reached uint64
-	for i, base := range c.Bases {
+	for i, base := range c.BaseBackups {
 		if base.Err != nil && !slices.ContainsFunc(problems, func(p error) bool { return p.Error() == base.Err.Error() }) { // bases share files
 			problems = append(problems, base.Err)
 		}
@@ -277,7 +277,7 @@ func (c *Contents) Problems() (problems []error) {
 			reached = end.Index
 		}
 	}
-	if len(c.Bases) == 0 && c.head.Index > 0 {
+	if len(c.BaseBackups) == 0 && c.head.Index > 0 {
 		problems = append(problems, fmt.Errorf("%w: all bases are gone", ErrMissing))
 	}
 	for i := range c.pieces {
@@ -289,8 +289,8 @@ func (c *Contents) Problems() (problems []error) {
 }
 
 // after returns the first base after position i that ends after a place, or nil.
-func (c *Contents) after(i int, end storage.Place) *Base {
-	for _, base := range c.Bases[i+1:] {
+func (c *Contents) after(i int, end storage.Position) *BaseBackup {
+	for _, base := range c.BaseBackups[i+1:] {
 		if base.End.Index > end.Index {
 			return base
 		}
@@ -299,7 +299,7 @@ func (c *Contents) after(i int, end storage.Place) *Base {
 }
 
 // checkReach returns an error if an object confirms entries after end, the last place that the base at position i and its pieces reach.
-func (c *Contents) checkReach(i int, end storage.Place) error {
+func (c *Contents) checkReach(i int, end storage.Position) error {
 	next := c.after(i, end)
 	beyond := func(confirmed uint64) bool {
 		return confirmed > end.Index && (next == nil || confirmed < next.End.Index)
@@ -316,7 +316,7 @@ func (c *Contents) checkReach(i int, end storage.Place) error {
 }
 
 // GapError says that the piece after a place is missing or damaged.
-type GapError struct{ After storage.Place }
+type GapError struct{ After storage.Position }
 
 // Error implements error.
 func (e *GapError) Error() string {
@@ -330,19 +330,19 @@ func (e *GapError) Unwrap() error { return ErrMissing }
 // that base must be undamaged. The survey must not have seen a base that is still being written. Prune also deletes unfinished files
 // that are [StrayAge] older than now.
 func (c *Contents) Prune(ctx context.Context, first int, now time.Time) error {
-	if len(c.Bases) == 0 {
+	if len(c.BaseBackups) == 0 {
 		return nil
 	}
 	var manifests []string
-	for _, base := range c.Bases[:first] {
+	for _, base := range c.BaseBackups[:first] {
 		manifests = append(manifests, base.Key())
 	}
 	if err := deleteKeys(ctx, c.bucket, manifests); err != nil { // first, so that no base is ever incomplete
 		return err
 	}
-	c.Bases = slices.Clone(c.Bases[first:])
+	c.BaseBackups = slices.Clone(c.BaseBackups[first:])
 	unneeded := maps.Clone(c.segments)
-	for _, base := range c.Bases {
+	for _, base := range c.BaseBackups {
 		for _, f := range base.manifest.Files {
 			delete(unneeded, f.Key)
 		}
@@ -353,13 +353,13 @@ func (c *Contents) Prune(ctx context.Context, first int, now time.Time) error {
 	if c.Owner() != 0 { // a later base whose manifest is damaged or missing keeps its segments for as long as an intact one would
 		maps.DeleteFunc(unneeded, func(key string, _ bucket.Object) bool {
 			sender, _ := senderOf(key)
-			return sender.number > c.Bases[0].number
+			return sender.number > c.BaseBackups[0].number
 		})
 	}
 	keys := append(slices.Sorted(maps.Keys(unneeded)), c.foreign...)
 	maps.DeleteFunc(c.segments, func(key string, _ bucket.Object) bool { return unneeded[key].Key != "" })
-	c.pieces = slices.DeleteFunc(c.pieces, func(p Piece) bool {
-		old := p.Last.Index <= c.Bases[0].End.Index
+	c.pieces = slices.DeleteFunc(c.pieces, func(p ArchivedSegment) bool {
+		old := p.Last.Index <= c.BaseBackups[0].End.Index
 		if old {
 			keys = append(keys, p.Key())
 		}

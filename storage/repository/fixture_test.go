@@ -154,35 +154,35 @@ func example(t testing.TB) *fixture {
 }
 
 // place appends entries up to an index if necessary, and returns the place after it.
-func (f *fixture) place(index uint64) storage.Place {
-	for i := f.log.LastPlace().Index + 1; i <= index; i++ {
+func (f *fixture) place(index uint64) storage.Position {
+	for i := f.log.LastPosition().Index + 1; i <= index; i++ {
 		value := append(fmt.Append(nil, "record ", i), make([]byte, f.padding)...)
 		body := batch.Append(nil, []batch.Record{{Timestamp: minute(i).UnixMilli(), Value: value}}, 0)
 		require.NoError(f, cmp.Or(f.log.WriteEntries(storage.NewEntry(i, 1, storage.KindData, body)), f.log.Sync(), f.log.Commit(i)))
 	}
-	p, err := f.log.PlaceAfter(index)
+	p, err := f.log.PositionAfter(index)
 	require.NoError(f, err)
 	return p
 }
 
 func (f *fixture) survey() *Contents {
-	c, err := Survey(f.Context(), f.memory, Transfer{})
+	c, err := List(f.Context(), f.memory, Transfer{})
 	require.NoError(f, err)
 	return c
 }
 
 // writeBase writes a base of the whole log.
-func (f *fixture) writeBase(c *Contents, o BaseOptions) (*Base, int64, error) {
+func (f *fixture) writeBase(c *Contents, o BaseBackupOptions) (*BaseBackup, int64, error) {
 	snap, err := f.log.Snapshot(func(saved []byte) ([]byte, error) { return saved, nil })
 	require.NoError(f, err)
 	defer snap.Release()
-	o.Cluster, o.Time = f.cluster, minute(f.log.LastPlace().Index)
-	return c.WriteBase(f.Context(), Source{Files: snap.Files(), ReadAt: snap.ReadAt}, o)
+	o.Cluster, o.Time = f.cluster, minute(f.log.LastPosition().Index)
+	return c.WriteBaseBackup(f.Context(), Source{Files: snap.Files(), ReadAt: snap.ReadAt}, o)
 }
 
-func (f *fixture) base(end, confirmed uint64) (base *Base, sent int64) {
+func (f *fixture) base(end, confirmed uint64) (base *BaseBackup, sent int64) {
 	f.place(end)
-	base, sent, err := f.writeBase(f.survey(), BaseOptions{Confirmed: confirmed})
+	base, sent, err := f.writeBase(f.survey(), BaseBackupOptions{Confirmed: confirmed})
 	require.NoError(f, err)
 	return base, sent
 }
@@ -192,11 +192,11 @@ func (f *fixture) upload(after, last, confirmed uint64) Upload {
 	entries, err := f.log.Excerpt(after, last, math.MaxInt, nil)
 	require.NoError(f, err)
 	f.Cleanup(entries.Release)
-	return Upload{Piece{Cluster: f.cluster, Confirmed: confirmed, Passed: minute(last).UnixMilli()}, entries}
+	return Upload{ArchivedSegment{Cluster: f.cluster, Confirmed: confirmed, Passed: minute(last).UnixMilli()}, entries}
 }
 
 func (f *fixture) piece(after, last, confirmed uint64) {
-	_, err := WritePieces(f.Context(), f.memory, []Upload{f.upload(after, last, confirmed)}, Transfer{})
+	_, err := WriteArchivedSegments(f.Context(), f.memory, []Upload{f.upload(after, last, confirmed)}, Transfer{})
 	require.NoError(f, err)
 }
 
@@ -204,8 +204,8 @@ func (f *fixture) head(confirmed uint64) {
 	require.NoError(f, WriteHead(f.Context(), f.memory, f.cluster, f.place(confirmed)))
 }
 
-// pieceKey returns the key of the piece with this last index.
-func (f *fixture) pieceKey(last uint64) string {
+// archivedSegmentKey returns the key of the piece with this last index.
+func (f *fixture) archivedSegmentKey(last uint64) string {
 	return f.keys(fmt.Sprintf("log/%s/%020d", f.cluster, last))[0]
 }
 
@@ -224,12 +224,12 @@ func (f *fixture) plan(p Point) (*Plan, error) {
 	log, err := storage.Open("copy", storage.Options{FS: disk, ManualCommit: true, ReadOnly: true})
 	require.NoError(f, err)
 	defer log.Close()
-	require.NoError(f, log.Commit(log.LastPlace().Index))
+	require.NoError(f, log.Commit(log.LastPosition().Index))
 	_, err = log.Verify(f.Context(), func(damage *storage.CorruptionError) {
 		require.True(f, strings.HasSuffix(damage.Path, ".index"), "%v", damage)
 	})
 	require.NoError(f, err)
-	require.Equal(f, plan.End, log.LastPlace())
+	require.Equal(f, plan.End, log.LastPosition())
 	require.Equal(f, f.place(plan.End.Index), plan.End)
 	return plan, nil
 }
@@ -240,8 +240,8 @@ func (f *fixture) describe(p Point) string {
 	if err != nil {
 		return err.Error()
 	}
-	text := fmt.Sprint(plan.Base.End.Index)
-	for _, piece := range plan.Pieces {
+	text := fmt.Sprint(plan.BaseBackup.End.Index)
+	for _, piece := range plan.ArchivedSegments {
 		text += fmt.Sprint(" ", piece.Last.Index)
 	}
 	if plan.Inside {

@@ -66,7 +66,7 @@ func TestGolden(t *testing.T) {
 	require.NoError(t, err)
 	require.Empty(t, problems)
 	require.Equal(t, "22 25 30 35", f.describe(Point{}))
-	require.Equal(t, "10 15 20 25 30 35", f.describe(Point{Base: firstBase}))
+	require.Equal(t, "10 15 20 25 30 35", f.describe(Point{BaseBackup: firstBase}))
 }
 
 func TestLaterVersionIsRefused(t *testing.T) {
@@ -74,7 +74,7 @@ func TestLaterVersionIsRefused(t *testing.T) {
 		f := example(t)
 		key := f.keys(prefix)[0]
 		f.objects[key] = sealed(key, []byte(`{"version":2,"confirmed":"other","files":7}`))
-		_, err := Survey(t.Context(), f.memory, Transfer{})
+		_, err := List(t.Context(), f.memory, Transfer{})
 		require.ErrorIs(t, err, storage.ErrVersion)
 	}
 }
@@ -85,7 +85,7 @@ func FuzzObject(f *testing.F) {
 	for key, data := range original.objects {
 		f.Add(key, data[:len(data)-trailerBytes])
 	}
-	huge := Piece{Cluster: original.cluster, Before: 35, Last: storage.Place{Index: 36}, Size: 4 << 30, Deletes: true}
+	huge := ArchivedSegment{Cluster: original.cluster, Before: 35, Last: storage.Position{Index: 36}, Size: 4 << 30, Deletes: true}
 	f.Add(huge.Key(), []byte("small"))
 	for _, manifest := range []string{
 		``, `null`, `{"version":1}`, `{"version":1,"open":{"parts":1}}`, `{"version":1,"files":[{"key":"../x","size":1}]}`,
@@ -109,7 +109,7 @@ func useAll(t *testing.T, b bucket.Bucket, original *fixture) {
 	ctx := t.Context()
 	_, _ = Tail(ctx, b, original.cluster)
 	_ = CheckOwner(ctx, b, original.cluster)
-	c, err := Survey(ctx, b, Transfer{})
+	c, err := List(ctx, b, Transfer{})
 	if err != nil {
 		return
 	}
@@ -118,7 +118,7 @@ func useAll(t *testing.T, b bucket.Bucket, original *fixture) {
 	_, _ = c.VisitLater(ctx, 5, func(*storage.Entry) {})
 	_, _ = c.Verify(ctx, Transfer{})
 	_, _ = c.FindDeletion(ctx, func([]byte) bool { return true })
-	for _, p := range []Point{{}, {Offset: 17}, {Time: minute(5)}, {Base: firstBase}} {
+	for _, p := range []Point{{}, {Offset: 17}, {Time: minute(5)}, {BaseBackup: firstBase}} {
 		if plan, err := c.Plan(p); err == nil {
 			disk := vfs.NewMem()
 			require.NoError(t, disk.MkdirAll("d"))
@@ -127,6 +127,6 @@ func useAll(t *testing.T, b bucket.Bucket, original *fixture) {
 	}
 	source := *original
 	source.TB = t
-	_, _, _ = source.writeBase(c, BaseOptions{})
-	_ = c.Prune(ctx, len(c.Bases)-1, minute(0))
+	_, _, _ = source.writeBase(c, BaseBackupOptions{})
+	_ = c.Prune(ctx, len(c.BaseBackups)-1, minute(0))
 }

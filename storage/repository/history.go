@@ -24,14 +24,14 @@ import (
 // History is one of several diverging logs in a repository.
 type History struct {
 	// End is the position after its last entry, and Written the time of its last upload.
-	End     storage.Place
+	End     storage.Position
 	Written time.Time
 
-	ends map[storage.Place]bool // of its objects, from the fork on
+	ends map[storage.Position]bool // of its objects, from the fork on
 }
 
 // historyID returns the name by which an operator chooses the history that has a position.
-func historyID(p storage.Place) string { return fmt.Sprintf("%016x", p.Chain) }
+func historyID(p storage.Position) string { return fmt.Sprintf("%016x", p.ChainHash) }
 
 // ForkError says that a repository has diverging histories, and that none of them was chosen.
 type ForkError struct{ Histories []History }
@@ -63,19 +63,19 @@ func (c *Contents) ChooseHistory(ctx context.Context, id string, t Transfer) err
 	all := l.histories()
 	// The id may name an earlier end, because a history grows while its cluster runs.
 	named := slices.DeleteFunc(slices.Clone(all), func(h History) bool {
-		return !slices.ContainsFunc(l.ends, func(end storage.Place) bool { return h.ends[end] && historyID(end) == id })
+		return !slices.ContainsFunc(l.ends, func(end storage.Position) bool { return h.ends[end] && historyID(end) == id })
 	})
 	if len(named) != 1 {
 		return &ForkError{all}
 	}
-	foreign := func(end storage.Place) bool {
+	foreign := func(end storage.Position) bool {
 		_, known := l.written[end]
 		return known && end.Index > l.common && !named[0].ends[end]
 	}
-	c.Bases = slices.DeleteFunc(c.Bases, func(b *Base) bool { return foreign(b.End) })
-	c.pieces = slices.DeleteFunc(c.pieces, func(p Piece) bool { return foreign(p.Last) })
+	c.BaseBackups = slices.DeleteFunc(c.BaseBackups, func(b *BaseBackup) bool { return foreign(b.End) })
+	c.pieces = slices.DeleteFunc(c.pieces, func(p ArchivedSegment) bool { return foreign(p.Last) })
 	if foreign(c.head) {
-		c.head = storage.Place{}
+		c.head = storage.Position{}
 	}
 	return nil
 }
@@ -83,15 +83,15 @@ func (c *Contents) ChooseHistory(ctx context.Context, id string, t Transfer) err
 // lineage finds out which objects of a repository continue which others.
 type lineage struct {
 	*Contents
-	written map[storage.Place]time.Time // by the end of each object
-	ends    []storage.Place             // the keys of written, sorted by index
-	passes  [][]storage.Place           // for each piece, the earlier positions that are known to be on its hash chain
-	common  uint64                      // no objects disagree up to this index
+	written map[storage.Position]time.Time // by the end of each object
+	ends    []storage.Position             // the keys of written, sorted by index
+	passes  [][]storage.Position           // for each piece, the earlier positions that are known to be on its hash chain
+	common  uint64                         // no objects disagree up to this index
 }
 
 func newLineage(c *Contents) *lineage {
-	l := &lineage{Contents: c, written: map[storage.Place]time.Time{}, passes: make([][]storage.Place, len(c.pieces)), common: math.MaxUint64}
-	for _, base := range c.Bases {
+	l := &lineage{Contents: c, written: map[storage.Position]time.Time{}, passes: make([][]storage.Position, len(c.pieces)), common: math.MaxUint64}
+	for _, base := range c.BaseBackups {
 		if base.readable() {
 			l.written[base.End] = base.Time
 		}
@@ -99,14 +99,14 @@ func newLineage(c *Contents) *lineage {
 	for _, p := range c.pieces {
 		l.written[p.Last] = p.Modified
 	}
-	l.ends = slices.SortedFunc(maps.Keys(l.written), func(a, b storage.Place) int {
-		return cmp.Or(cmp.Compare(a.Index, b.Index), cmp.Compare(a.Chain, b.Chain))
+	l.ends = slices.SortedFunc(maps.Keys(l.written), func(a, b storage.Position) int {
+		return cmp.Or(cmp.Compare(a.Index, b.Index), cmp.Compare(a.ChainHash, b.ChainHash))
 	})
 	return l
 }
 
 // endsAfter returns the ends of objects that come after an index.
-func (l *lineage) endsAfter(index uint64) []storage.Place {
+func (l *lineage) endsAfter(index uint64) []storage.Position {
 	return l.ends[sort.Search(len(l.ends), func(i int) bool { return l.ends[i].Index > index }):]
 }
 
@@ -160,7 +160,7 @@ func (l *lineage) readStarts(ctx context.Context, t Transfer) error {
 
 // histories returns a history for each object after the fork that no other object continues.
 func (l *lineage) histories() (all []History) {
-	earlier := map[storage.Place][]storage.Place{}
+	earlier := map[storage.Position][]storage.Position{}
 	for i, p := range l.pieces {
 		earlier[p.Last] = append(earlier[p.Last], l.passes[i]...)
 	}
@@ -172,8 +172,8 @@ func (l *lineage) histories() (all []History) {
 		if continued {
 			continue
 		}
-		h := History{End: end, Written: l.written[end], ends: map[storage.Place]bool{}}
-		for queue := []storage.Place{end}; len(queue) > 0; queue = queue[1:] {
+		h := History{End: end, Written: l.written[end], ends: map[storage.Position]bool{}}
+		for queue := []storage.Position{end}; len(queue) > 0; queue = queue[1:] {
 			if at := queue[0]; !h.ends[at] {
 				h.ends[at] = true
 				queue = append(queue, earlier[at]...)

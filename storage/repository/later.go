@@ -22,13 +22,13 @@ func (c *Contents) VisitLater(ctx context.Context, index uint64, visit func(*sto
 		newest = max(newest, p.Last.Index)
 	}
 	intact := map[string]bool{} // for each key that was read
-	for i, base := range slices.Backward(c.Bases) {
+	for i, base := range slices.Backward(c.BaseBackups) {
 		newest = max(newest, base.End.Index)
 		if !base.readable() {
 			continue
 		}
 		_, end := c.pieces.follow(base.End)
-		complete = end.Index >= newest && (base.Cluster != 0 || i == len(c.Bases)-1)
+		complete = end.Index >= newest && (base.Cluster != 0 || i == len(c.BaseBackups)-1)
 		for _, f := range c.filesAfter(base, index) {
 			if _, read := intact[f.Key]; !read {
 				if intact[f.Key], err = c.visitFile(ctx, f, index, visit); err != nil {
@@ -45,7 +45,7 @@ func (c *Contents) VisitLater(ctx context.Context, index uint64, visit func(*sto
 }
 
 // filesAfter returns the segments of a base, and the pieces after it, that may have entries after an index.
-func (c *Contents) filesAfter(base *Base, index uint64) (files []planFile) {
+func (c *Contents) filesAfter(base *BaseBackup, index uint64) (files []planFile) {
 	if base.End.Index > index {
 		for _, f := range base.manifest.Files {
 			if f.name() <= layout.SegmentName(index+1) { // so all earlier segments end before

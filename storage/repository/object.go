@@ -1,8 +1,8 @@
 // Package repository keeps backups of a log in a [bucket.Bucket]: bases, which are snapshots, and pieces, which have the entries after
 // them. FORMAT.md describes the objects, and docs/internals/continuous-backup.md the invariants.
 //
-//	contents, err := repository.Survey(ctx, b, repository.Transfer{})
-//	written, err := contents.WriteBase(ctx, source, repository.BaseOptions{Time: time.Now()})
+//	contents, err := repository.List(ctx, b, repository.Transfer{})
+//	written, err := contents.WriteBaseBackup(ctx, source, repository.BaseBackupOptions{Time: time.Now()})
 //	plan, err := contents.Plan(repository.Point{})
 //	err = plan.Fetch(ctx, vfs.OS{}, "dir", repository.Transfer{Parallel: 8})
 //
@@ -219,12 +219,12 @@ func getJSON(ctx context.Context, b bucket.Bucket, key string, v interface{ form
 	return changed(key, fmt.Sprint(err))
 }
 
-// place is a storage.Place in a document. Many readers of JSON round large numbers, so the chain is a string.
+// place is a storage.Position in a document. Many readers of JSON round large numbers, so the chain is a string.
 type place struct {
-	Index  uint64 `json:"index"`
-	Term   uint64 `json:"term"`
-	Offset uint64 `json:"offset"`
-	Chain  uint64 `json:"chain,string"`
+	Index     uint64 `json:"index"`
+	Term      uint64 `json:"term"`
+	Offset    uint64 `json:"offset"`
+	ChainHash uint64 `json:"chain,string"`
 }
 
 // Cluster is the id of a cluster. The bases of zue-client have 0, and no pieces follow them.

@@ -28,7 +28,7 @@ type head struct {
 func headKey(c Cluster) string { return headDir + "/" + c.String() }
 
 // WriteHead writes the head of a cluster. The repository must be able to restore up to confirmed, which may be zero.
-func WriteHead(ctx context.Context, b bucket.Bucket, c Cluster, confirmed storage.Place) error {
+func WriteHead(ctx context.Context, b bucket.Bucket, c Cluster, confirmed storage.Position) error {
 	return putJSON(ctx, b, headKey(c), head{document{version}, place(confirmed)})
 }
 
@@ -45,7 +45,7 @@ func claimants(objects []bucket.Object) (clusters []Cluster) {
 
 // ownership has the objects that decide which cluster owns a repository.
 type ownership struct {
-	newest *Base // with a readable manifest; may be nil
+	newest *BaseBackup // with a readable manifest; may be nil
 	heads  []Cluster
 }
 
@@ -107,7 +107,7 @@ func CheckOwner(ctx context.Context, b bucket.Bucket, c Cluster) error {
 func Acquire(ctx context.Context, b bucket.Bucket, c Cluster) error {
 	o, err := readOwnership(ctx, b)
 	if err == nil && o.check(c) == nil && !slices.Contains(o.heads, c) {
-		if err = WriteHead(ctx, b, c, storage.Place{}); err == nil {
+		if err = WriteHead(ctx, b, c, storage.Position{}); err == nil {
 			o, err = readOwnership(ctx, b)
 		}
 	}

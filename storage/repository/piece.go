@@ -13,15 +13,15 @@ import (
 	"github.com/zue-log/zue/storage/bucket"
 )
 
-// pieceFormat is the key of a piece. The last index comes first, so that a listing can begin at an index.
-const pieceFormat = logDir + "/%016x/%020d-%d-%d-%016x-%d-%d-%d-%d-%t"
+// archivedSegmentFormat is the key of a piece. The last index comes first, so that a listing can begin at an index.
+const archivedSegmentFormat = logDir + "/%016x/%020d-%d-%d-%016x-%d-%d-%d-%d-%t"
 
-// Piece describes an object with consecutive entries. Its key has all fields but the last two.
-type Piece struct {
+// ArchivedSegment describes an object with consecutive entries. Its key has all fields but the last two.
+type ArchivedSegment struct {
 	Cluster Cluster
 	// Before is the index before its first entry, and Last the place after its last one.
 	Before uint64
-	Last   storage.Place
+	Last   storage.Position
 	// Size is the length of its segment, in bytes.
 	Size int64
 	// Confirmed is an index up to which the repository could restore before the piece was written, or 0.
@@ -38,13 +38,13 @@ type Piece struct {
 }
 
 // Key returns the key of the object.
-func (p *Piece) Key() string {
-	return fmt.Sprintf(pieceFormat, uint64(p.Cluster), p.Last.Index, p.Last.Term, p.Last.Offset, p.Last.Chain, p.Before, p.Size, p.Confirmed, p.Passed, p.Deletes)
+func (p *ArchivedSegment) Key() string {
+	return fmt.Sprintf(archivedSegmentFormat, uint64(p.Cluster), p.Last.Index, p.Last.Term, p.Last.Offset, p.Last.ChainHash, p.Before, p.Size, p.Confirmed, p.Passed, p.Deletes)
 }
 
-// parsePiece returns false if an object is no piece.
-func parsePiece(o bucket.Object) (p Piece, ok bool) {
-	_, err := fmt.Sscanf(o.Key, pieceFormat, (*uint64)(&p.Cluster), &p.Last.Index, &p.Last.Term, &p.Last.Offset, &p.Last.Chain, &p.Before, &p.Size,
+// parseArchivedSegment returns false if an object is no piece.
+func parseArchivedSegment(o bucket.Object) (p ArchivedSegment, ok bool) {
+	_, err := fmt.Sscanf(o.Key, archivedSegmentFormat, (*uint64)(&p.Cluster), &p.Last.Index, &p.Last.Term, &p.Last.Offset, &p.Last.ChainHash, &p.Before, &p.Size,
 		&p.Confirmed, &p.Passed, &p.Deletes)
 	p.Modified = o.Modified
 	p.Err = checkSize(o, p.Size)
@@ -64,18 +64,18 @@ func checkSize(o bucket.Object, size int64) error {
 // Upload is a piece with its entries.
 type Upload struct {
 	// Piece needs no Before, Last and Size, which follow from Entries.
-	Piece
+	ArchivedSegment
 	Entries *storage.Excerpt
 }
 
-// Key returns the key under which [WritePieces] stores the piece.
+// Key returns the key under which [WriteArchivedSegments] stores the piece.
 func (u Upload) Key() string {
 	u.Before, u.Last, u.Size = u.Entries.Before.Index, u.Entries.Last, u.Entries.Size()
-	return u.Piece.Key()
+	return u.ArchivedSegment.Key()
 }
 
-// WritePieces stores consecutive pieces. It tries all of them, and returns the number of pieces before the first failed one, and its error.
-func WritePieces(ctx context.Context, b bucket.Bucket, uploads []Upload, t Transfer) (stored int, err error) {
+// WriteArchivedSegments stores consecutive pieces. It tries all of them, and returns the number of pieces before the first failed one, and its error.
+func WriteArchivedSegments(ctx context.Context, b bucket.Bucket, uploads []Upload, t Transfer) (stored int, err error) {
 	errs, done := make([]error, len(uploads)), make([]bool, len(uploads))
 	err = t.each(ctx, len(uploads), func(ctx context.Context, i int) error {
 		entries := uploads[i].Entries
@@ -90,16 +90,16 @@ func WritePieces(ctx context.Context, b bucket.Bucket, uploads []Upload, t Trans
 }
 
 // pieces are sorted by Before.
-type pieces []Piece
+type pieces []ArchivedSegment
 
 func (all pieces) sort() {
-	slices.SortStableFunc(all, func(a, b Piece) int { return cmp.Compare(a.Before, b.Before) })
+	slices.SortStableFunc(all, func(a, b ArchivedSegment) int { return cmp.Compare(a.Before, b.Before) })
 }
 
 // follow returns undamaged pieces that continue the log after a place without a gap, as far as possible, and where they end.
-func (all pieces) follow(from storage.Place) (run []*Piece, end storage.Place) {
+func (all pieces) follow(from storage.Position) (run []*ArchivedSegment, end storage.Position) {
 	for end = from; ; {
-		var longest *Piece
+		var longest *ArchivedSegment
 		for ; len(all) > 0 && all[0].Before <= end.Index; all = all[1:] {
 			if p := &all[0]; p.Err == nil && p.Last.Index > end.Index && (longest == nil || p.Last.Index > longest.Last.Index) {
 				longest = p
@@ -114,31 +114,31 @@ func (all pieces) follow(from storage.Place) (run []*Piece, end storage.Place) {
 
 // Tail returns the place up to which the repository of a cluster can restore, according to its head and the pieces after it. It takes few
 // requests, but does not notice the loss of other objects. The place is zero if the head confirms nothing, or is damaged.
-func Tail(ctx context.Context, b bucket.Bucket, c Cluster) (storage.Place, error) {
+func Tail(ctx context.Context, b bucket.Bucket, c Cluster) (storage.Position, error) {
 	var h head
 	err := getJSON(ctx, b, headKey(c), &h)
 	if isDamage(err) || err == nil && h.Confirmed.Index == 0 {
-		return storage.Place{}, nil
+		return storage.Position{}, nil
 	}
 	if err != nil {
-		return storage.Place{}, err
+		return storage.Position{}, err
 	}
-	first := Piece{Cluster: c, Last: storage.Place{Index: h.Confirmed.Index}}
+	first := ArchivedSegment{Cluster: c, Last: storage.Position{Index: h.Confirmed.Index}}
 	after, _, _ := strings.Cut(first.Key(), "-")
 	objects, err := b.List(ctx, logDir+"/"+c.String(), after)
 	var later pieces
 	for _, o := range objects {
-		if p, ok := parsePiece(o); ok {
+		if p, ok := parseArchivedSegment(o); ok {
 			later = append(later, p)
 		}
 	}
 	later.sort()
-	_, end := later.follow(storage.Place(h.Confirmed))
+	_, end := later.follow(storage.Position(h.Confirmed))
 	return end, err
 }
 
 // excerpt returns the entries of a piece that come after a place, or all entries if the place is zero.
-func (p *Piece) excerpt(ctx context.Context, b bucket.Bucket, after storage.Place, t Transfer) (*storage.Excerpt, error) {
+func (p *ArchivedSegment) excerpt(ctx context.Context, b bucket.Bucket, after storage.Position, t Transfer) (*storage.Excerpt, error) {
 	if p.Err != nil { // load would allocate the size in the key
 		return nil, p.Err
 	}

@@ -24,7 +24,7 @@ const copyBytes = 128 << 10
 // Point is a point in the history of a log. The zero Point is its end. At most one of Time, Offset and Index may be set.
 type Point struct {
 	// Base, if set, is the name of the base to begin with.
-	Base string
+	BaseBackup string
 	// Time is a time by the clocks of the cluster.
 	Time time.Time
 	// Offset is the global offset of the first record after the point.
@@ -34,7 +34,7 @@ type Point struct {
 }
 
 // after reports whether the point is not before the end of a base.
-func (p *Point) after(base *Base) bool {
+func (p *Point) after(base *BaseBackup) bool {
 	switch {
 	case p.Offset > 0:
 		return base.readable() && base.End.Offset < p.Offset
@@ -45,17 +45,17 @@ func (p *Point) after(base *Base) bool {
 }
 
 // within reports whether no entry after a piece is needed to find the point.
-func (p *Point) within(piece *Piece) bool {
+func (p *Point) within(piece *ArchivedSegment) bool {
 	return p.Offset > 0 && piece.Last.Offset >= p.Offset || p.Index > 0 && piece.Last.Index >= p.Index ||
 		!p.Time.IsZero() && piece.Passed > p.Time.UnixMilli()
 }
 
 // Plan has the objects of a log that includes a point.
 type Plan struct {
-	Base   *Base
-	Pieces []*Piece
+	BaseBackup       *BaseBackup
+	ArchivedSegments []*ArchivedSegment
 	// End is the place after the log's last entry.
-	End storage.Place
+	End storage.Position
 	// Inside says that the point may be before the end of Base, because no earlier base and pieces reach it.
 	Inside bool
 	// Unreachable is the global offset at which later pieces end, if a gap keeps the plan from reaching the point; otherwise 0. The
@@ -68,32 +68,32 @@ type Plan struct {
 // Plan chooses the objects for a restore to a point. It skips a damaged base if an earlier one and the pieces replace it. The error wraps
 // [ErrEmpty], [ErrChanged] or [ErrMissing]; it may be a [*GapError].
 func (c *Contents) Plan(p Point) (*Plan, error) {
-	if len(c.Bases) == 0 {
+	if len(c.BaseBackups) == 0 {
 		return nil, c.errEmpty()
 	}
-	wanted := len(c.Bases) - 1
-	for wanted > 0 && !p.after(c.Bases[wanted]) {
+	wanted := len(c.BaseBackups) - 1
+	for wanted > 0 && !p.after(c.BaseBackups[wanted]) {
 		wanted--
 	}
-	if p.Base != "" {
-		if wanted = slices.IndexFunc(c.Bases, func(b *Base) bool { return b.Name == p.Base }); wanted < 0 {
-			return nil, fmt.Errorf("%w %s in %s", ErrEmpty, p.Base, c.bucket)
+	if p.BaseBackup != "" {
+		if wanted = slices.IndexFunc(c.BaseBackups, func(b *BaseBackup) bool { return b.Name == p.BaseBackup }); wanted < 0 {
+			return nil, fmt.Errorf("%w %s in %s", ErrEmpty, p.BaseBackup, c.bucket)
 		}
 	}
-	if !p.after(c.Bases[wanted]) {
-		return c.inside(c.Bases[wanted])
+	if !p.after(c.BaseBackups[wanted]) {
+		return c.inside(c.BaseBackups[wanted])
 	}
 	used := wanted
-	for used > 0 && c.Bases[used].Err != nil && c.Owner() != 0 && p.Base == "" {
+	for used > 0 && c.BaseBackups[used].Err != nil && c.Owner() != 0 && p.BaseBackup == "" {
 		used--
 	}
-	plan := &Plan{Base: c.Bases[used], bucket: c.bucket}
-	plan.Pieces, plan.End = c.pieces.follow(plan.Base.End)
-	if plan.Base.Err != nil || plan.End.Index < c.Bases[wanted].End.Index {
-		return nil, c.Bases[wanted].Err
+	plan := &Plan{BaseBackup: c.BaseBackups[used], bucket: c.bucket}
+	plan.ArchivedSegments, plan.End = c.pieces.follow(plan.BaseBackup.End)
+	if plan.BaseBackup.Err != nil || plan.End.Index < c.BaseBackups[wanted].End.Index {
+		return nil, c.BaseBackups[wanted].Err
 	}
-	if last := slices.IndexFunc(plan.Pieces, p.within); last >= 0 {
-		plan.Pieces, plan.End = plan.Pieces[:last+1], plan.Pieces[last].Last
+	if last := slices.IndexFunc(plan.ArchivedSegments, p.within); last >= 0 {
+		plan.ArchivedSegments, plan.End = plan.ArchivedSegments[:last+1], plan.ArchivedSegments[last].Last
 		return plan, nil
 	}
 	if p.Offset > 0 && p.Offset <= plan.End.Offset {
@@ -102,7 +102,7 @@ func (c *Contents) Plan(p Point) (*Plan, error) {
 	if err := c.checkReach(used, plan.End); err != nil {
 		return nil, err
 	}
-	if next := c.after(wanted, plan.End); next != nil && p.Base == "" {
+	if next := c.after(wanted, plan.End); next != nil && p.BaseBackup == "" {
 		return c.inside(next)
 	}
 	for i := range c.pieces {
@@ -115,27 +115,27 @@ func (c *Contents) Plan(p Point) (*Plan, error) {
 
 // PlanRange returns the plan whose log passes through all points of a result of [Contents.Ranges].
 func (c *Contents) PlanRange(r Range) *Plan {
-	plan := &Plan{Base: r.Bases[0], bucket: c.bucket}
-	plan.Pieces, plan.End = c.pieces.follow(plan.Base.End)
+	plan := &Plan{BaseBackup: r.BaseBackups[0], bucket: c.bucket}
+	plan.ArchivedSegments, plan.End = c.pieces.follow(plan.BaseBackup.End)
 	return plan
 }
 
 // inside returns the plan for a point inside a base.
-func (c *Contents) inside(base *Base) (*Plan, error) {
+func (c *Contents) inside(base *BaseBackup) (*Plan, error) {
 	if base.Err != nil {
 		return nil, base.Err
 	}
-	return &Plan{Base: base, End: base.End, Inside: true, bucket: c.bucket}, nil
+	return &Plan{BaseBackup: base, End: base.End, Inside: true, bucket: c.bucket}, nil
 }
 
 // FindDeletion returns the index of the last control entry whose body matches, or 0. It reads only pieces with Piece.Deletes.
 func (c *Contents) FindDeletion(ctx context.Context, matches func(body []byte) bool) (index uint64, err error) {
-	newestFirst := slices.SortedFunc(slices.Values(c.pieces), func(a, b Piece) int { return cmp.Compare(b.Last.Index, a.Last.Index) })
+	newestFirst := slices.SortedFunc(slices.Values(c.pieces), func(a, b ArchivedSegment) int { return cmp.Compare(b.Last.Index, a.Last.Index) })
 	for _, p := range newestFirst {
 		if !p.Deletes || p.Last.Index <= index {
 			continue
 		}
-		entries, err := p.excerpt(ctx, c.bucket, storage.Place{}, Transfer{})
+		entries, err := p.excerpt(ctx, c.bucket, storage.Position{}, Transfer{})
 		if err != nil {
 			return 0, err
 		}
@@ -153,8 +153,8 @@ func (c *Contents) FindDeletion(ctx context.Context, matches func(body []byte) b
 
 // Size returns the bytes that Fetch downloads.
 func (p *Plan) Size() int64 {
-	bytes := p.Base.Size()
-	for _, piece := range p.Pieces {
+	bytes := p.BaseBackup.Size()
+	for _, piece := range p.ArchivedSegments {
 		bytes += piece.Size
 	}
 	return bytes
@@ -165,17 +165,17 @@ type planFile struct {
 	name string
 	file
 	// If overlap is not nil, the object is this piece, and the log needs only its entries after the place after.
-	overlap *Piece
-	after   storage.Place
+	overlap *ArchivedSegment
+	after   storage.Position
 }
 
 // files returns the segments of the log.
 func (p *Plan) files() (files []planFile) {
-	for _, f := range p.Base.manifest.Files {
+	for _, f := range p.BaseBackup.manifest.Files {
 		files = append(files, planFile{name: f.name(), file: f})
 	}
-	at := p.Base.End
-	for _, piece := range p.Pieces {
+	at := p.BaseBackup.End
+	for _, piece := range p.ArchivedSegments {
 		f := planFile{name: layout.SegmentName(at.Index + 1), file: file{piece.Key(), piece.Size}}
 		if piece.Before < at.Index {
 			f.overlap, f.after = piece, at
@@ -229,7 +229,7 @@ func (p *Plan) Fetch(ctx context.Context, fsys vfs.FS, dir string, t Transfer) e
 		return err
 	}
 	err = create(layout.StateName, func(w io.Writer) error {
-		_, err := w.Write(p.Base.manifest.State)
+		_, err := w.Write(p.BaseBackup.manifest.State)
 		return err
 	})
 	return cmp.Or(err, fsys.SyncDir(dir))
@@ -239,7 +239,7 @@ func (p *Plan) Fetch(ctx context.Context, fsys vfs.FS, dir string, t Transfer) e
 // [Contents.Problems], and an error for each further object that is damaged. It marks these in c, so that later ranges and plans avoid them.
 func (c *Contents) Verify(ctx context.Context, t Transfer) (problems []error, err error) {
 	files := c.undamaged()
-	starts := make([]storage.Place, len(files))
+	starts := make([]storage.Position, len(files))
 	found, err := t.findDamage(ctx, len(files), func(ctx context.Context, i int) error {
 		f := &files[i]
 		return t.get(ctx, c.bucket, f.Key, f.Size, func(r io.Reader) error {
@@ -252,14 +252,14 @@ func (c *Contents) Verify(ctx context.Context, t Transfer) (problems []error, er
 		return nil, err
 	}
 	problems = c.Problems()
-	damage, startOf := map[string]error{}, map[string]storage.Place{}
+	damage, startOf := map[string]error{}, map[string]storage.Position{}
 	for i, err := range found {
 		startOf[files[i].Key] = starts[i]
 		if err != nil {
 			problems, damage[files[i].Key] = append(problems, err), err
 		}
 	}
-	for _, base := range c.Bases {
+	for _, base := range c.BaseBackups {
 		for _, f := range base.manifest.Files {
 			base.Err = cmp.Or(base.Err, damage[f.Key])
 		}
@@ -275,10 +275,10 @@ func (c *Contents) Verify(ctx context.Context, t Transfer) (problems []error, er
 }
 
 // peekStart returns the place before the first entry of a segment, or the zero place after an error. The next reader gets that error, too.
-func peekStart(segment *bufio.Reader) storage.Place {
+func peekStart(segment *bufio.Reader) storage.Position {
 	data, err := segment.Peek(layout.SegmentHeaderSize)
 	if err != nil {
-		return storage.Place{}
+		return storage.Position{}
 	}
 	header, _ := layout.ParseSegmentHeader(data)
 	return header.Before
@@ -286,9 +286,9 @@ func peekStart(segment *bufio.Reader) storage.Place {
 
 // findForks marks the first piece after each base that belongs to another history, and returns the errors of these pieces. startOf has the
 // place before each piece, by its key.
-func (c *Contents) findForks(ctx context.Context, startOf map[string]storage.Place) (forks []error, err error) {
-	checked := map[storage.Place]bool{}
-	for _, base := range c.Bases {
+func (c *Contents) findForks(ctx context.Context, startOf map[string]storage.Position) (forks []error, err error) {
+	checked := map[storage.Position]bool{}
+	for _, base := range c.BaseBackups {
 		if base.Err != nil {
 			continue
 		}
@@ -320,7 +320,7 @@ func (c *Contents) findForks(ctx context.Context, startOf map[string]storage.Pla
 // undamaged returns the segments and the pieces that look right in the listing.
 func (c *Contents) undamaged() (files []planFile) {
 	seen := map[string]bool{}
-	for _, base := range c.Bases {
+	for _, base := range c.BaseBackups {
 		for _, f := range base.manifest.Files {
 			if !seen[f.Key] && c.check(f) == nil {
 				files = append(files, planFile{name: f.name(), file: f})

@@ -18,44 +18,44 @@ const firstBase, secondBase = "000001-20270115T081000.000Z", "000002-20270115T08
 func TestPlan(t *testing.T) {
 	f := example(t)
 	for p, want := range map[Point]string{
-		{}:                             "22 25 30 35",
-		{Offset: 5}:                    "10 inside",
-		{Offset: 10}:                   "10 inside",
-		{Offset: 15}:                   "10 15",
-		{Offset: 22}:                   "10 15 20 25",
-		{Offset: 23}:                   "22 25",
-		{Offset: 99}:                   "22 25 30 35",
-		{Index: 16}:                    "10 15 20",
-		{Index: 26}:                    "22 25 30",
-		{Time: minute(9)}:              "10 inside",
-		{Time: minute(10)}:             "10 15",
-		{Time: minute(15)}:             "10 15 20",
-		{Time: minute(22)}:             "22 25",
-		{Time: minute(99)}:             "22 25 30 35",
-		{Base: firstBase}:              "10 15 20 25 30 35",
-		{Base: firstBase, Offset: 27}:  "10 15 20 25 30",
-		{Base: secondBase, Offset: 12}: "22 inside",
-		{Base: "other"}:                "there is no backup other in memory",
+		{}:                                   "22 25 30 35",
+		{Offset: 5}:                          "10 inside",
+		{Offset: 10}:                         "10 inside",
+		{Offset: 15}:                         "10 15",
+		{Offset: 22}:                         "10 15 20 25",
+		{Offset: 23}:                         "22 25",
+		{Offset: 99}:                         "22 25 30 35",
+		{Index: 16}:                          "10 15 20",
+		{Index: 26}:                          "22 25 30",
+		{Time: minute(9)}:                    "10 inside",
+		{Time: minute(10)}:                   "10 15",
+		{Time: minute(15)}:                   "10 15 20",
+		{Time: minute(22)}:                   "22 25",
+		{Time: minute(99)}:                   "22 25 30 35",
+		{BaseBackup: firstBase}:              "10 15 20 25 30 35",
+		{BaseBackup: firstBase, Offset: 27}:  "10 15 20 25 30",
+		{BaseBackup: secondBase, Offset: 12}: "22 inside",
+		{BaseBackup: "other"}:                "there is no backup other in memory",
 	} {
 		require.Equal(t, want, f.describe(p), "%+v", p)
 	}
 	c := f.survey()
-	require.Equal(t, []Range{{c.Bases, f.place(35), minute(22)}}, c.Ranges())
+	require.Equal(t, []Range{{c.BaseBackups, f.place(35), minute(22)}}, c.Ranges())
 }
 
 func TestPlanWithLostPiece(t *testing.T) {
 	f := example(t)
-	delete(f.objects, f.pieceKey(20))
+	delete(f.objects, f.archivedSegmentKey(20))
 	require.Equal(t, "22 25 30 35", f.describe(Point{}))
 	require.Equal(t, "10 15", f.describe(Point{Offset: 15}))
-	for _, p := range []Point{{Offset: 16}, {Time: minute(17)}, {Base: firstBase}} {
+	for _, p := range []Point{{Offset: 16}, {Time: minute(17)}, {BaseBackup: firstBase}} {
 		_, err := f.plan(p)
 		require.Equal(t, &GapError{f.place(15)}, err)
 	}
 	require.Len(t, f.survey().Ranges(), 2)
-	delete(f.objects, f.pieceKey(30))
+	delete(f.objects, f.archivedSegmentKey(30))
 	require.Equal(t, []error{&GapError{f.place(15)}, &GapError{f.place(25)}}, f.survey().Problems())
-	delete(f.objects, f.pieceKey(35))
+	delete(f.objects, f.archivedSegmentKey(35))
 	_, err := f.plan(Point{})
 	require.Equal(t, &GapError{f.place(25)}, err, "only the head confirms it")
 }
@@ -85,8 +85,8 @@ func TestPlanReplacesDamagedBase(t *testing.T) {
 		key := f.keys(prefix + secondBase)[0]
 		f.objects[key] = f.objects[key][1:]
 		require.Equal(t, "10 15 20 25 30 35", f.describe(Point{}))
-		require.Contains(t, f.describe(Point{Base: secondBase}), "an object is damaged: "+key)
-		delete(f.objects, f.pieceKey(20))
+		require.Contains(t, f.describe(Point{BaseBackup: secondBase}), "an object is damaged: "+key)
+		delete(f.objects, f.archivedSegmentKey(20))
 		_, err := f.plan(Point{})
 		require.True(t, isDamage(err), "%v", err)
 	}
@@ -96,7 +96,7 @@ func TestPlanReplacesDamagedBase(t *testing.T) {
 	f.base(22, 0)
 	f.objects["base/"+secondBase] = nil
 	require.Contains(t, f.describe(Point{}), "damaged")
-	require.Equal(t, "10", f.describe(Point{Base: firstBase}))
+	require.Equal(t, "10", f.describe(Point{BaseBackup: firstBase}))
 }
 
 func TestPlanWithoutBase(t *testing.T) {
@@ -116,7 +116,7 @@ func TestWritePiecesCountsUpToTheFirstFailure(t *testing.T) {
 		}
 		return nil
 	}}
-	stored, err := WritePieces(t.Context(), second, []Upload{f.upload(35, 36, 35), f.upload(36, 37, 35), f.upload(37, 38, 35)}, Transfer{})
+	stored, err := WriteArchivedSegments(t.Context(), second, []Upload{f.upload(35, 36, 35), f.upload(36, 37, 35), f.upload(37, 38, 35)}, Transfer{})
 	require.ErrorIs(t, err, io.ErrClosedPipe)
 	require.Equal(t, 1, stored)
 	require.Equal(t, "22 25 30 35 36 not 38", f.describe(Point{}))
@@ -171,9 +171,9 @@ func TestPrune(t *testing.T) {
 		newest, _ := f.base(37, 35)
 		f.piece(35, 40, 37)
 		f.place(41)
-		_, _, err = f.writeBase(f.survey(), BaseOptions{Confirm: func() error { return io.EOF }})
+		_, _, err = f.writeBase(f.survey(), BaseBackupOptions{Confirm: func() error { return io.EOF }})
 		require.ErrorIs(t, err, io.EOF)
-		want := slices.Concat(unknown, f.keys("head/"), f.keys("segments/000004"), []string{newest.Key(), f.pieceKey(40)})
+		want := slices.Concat(unknown, f.keys("head/"), f.keys("segments/000004"), []string{newest.Key(), f.archivedSegmentKey(40)})
 		for _, file := range newest.manifest.Files {
 			want = append(want, file.Key)
 		}
@@ -220,7 +220,7 @@ func TestVerifyFindsPiecesOfAnotherHistory(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, problems, 1)
 		require.ErrorIs(t, problems[0], ErrChanged)
-		require.ErrorContains(t, problems[0], f.pieceKey(40))
+		require.ErrorContains(t, problems[0], f.archivedSegmentKey(40))
 		require.Equal(t, f.place(35), c.Ranges()[0].End)
 	}
 }
@@ -240,7 +240,7 @@ func TestChooseHistory(t *testing.T) {
 		var fork *ForkError
 		require.ErrorAs(t, f.survey().ChooseHistory(t.Context(), "", Transfer{}), &fork)
 		require.Len(t, fork.Histories, 2)
-		for named, end := range map[storage.Place]storage.Place{f.place(40): f.place(45), twin.place(twinEnd): twin.place(twinEnd)} {
+		for named, end := range map[storage.Position]storage.Position{f.place(40): f.place(45), twin.place(twinEnd): twin.place(twinEnd)} {
 			c := f.survey()
 			require.NoError(t, c.ChooseHistory(t.Context(), historyID(named), Transfer{}))
 			problems, err := c.Verify(t.Context(), Transfer{})

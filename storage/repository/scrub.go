@@ -46,7 +46,7 @@ func (m DamageMarkers) Check(key string) error {
 // AvoidDamaged makes c treat the marked segments and pieces as damaged, so that [Contents.Problems] reports them, and a new base does not use them.
 func (c *Contents) AvoidDamaged(markers DamageMarkers) {
 	c.markers = markers
-	c.checkBases()
+	c.checkBaseBackups()
 	for i := range c.pieces {
 		p := &c.pieces[i]
 		p.Err = cmp.Or(p.Err, markers.Check(p.Key()))

@@ -51,7 +51,7 @@ func (v *View) Lock(name string, _ bool) (io.Closer, error) {
 // Open implements [vfs.FS].
 func (v *View) Open(name string, _ bool) (vfs.File, error) {
 	if filepath.Base(name) == layout.StateName {
-		return &viewFile{view: v, data: bytes.NewReader(v.plan.Base.manifest.State)}, nil
+		return &viewFile{view: v, data: bytes.NewReader(v.plan.BaseBackup.manifest.State)}, nil
 	}
 	source := v.files[filepath.Base(name)]
 	if source == nil {

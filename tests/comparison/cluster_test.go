@@ -40,8 +40,8 @@ func TestApiVersions(t *testing.T) {
 	})
 }
 
-// rawAnswer is the answer to bytes that need not be a request.
-type rawAnswer struct {
+// rawResponse is the answer to bytes that need not be a request.
+type rawResponse struct {
 	Closed bool
 	Start  []byte // the correlation id, and the next two bytes
 	Length int    // only of a refusal
@@ -55,7 +55,7 @@ func TestHeaders(t *testing.T) {
 			defer c.close()
 			c.write(b)
 			frame := c.read()
-			a := rawAnswer{Closed: frame == nil, Start: frame[:min(len(frame), 6)]}
+			a := rawResponse{Closed: frame == nil, Start: frame[:min(len(frame), 6)]}
 			if strings.HasSuffix(string(a.Start), "\x00\x23") {
 				a.Length = len(frame)
 			}

@@ -104,7 +104,7 @@ func diffCases(kafka, zue []testCase) (lines []string) {
 			lines = append(lines, fmt.Sprintf("%q is not recorded", c.name))
 			continue
 		}
-		for _, d := range diffAnswers(recorded[c.name], c.answer) {
+		for _, d := range diffResponses(recorded[c.name], c.answer) {
 			lines = append(lines, fmt.Sprintf("%q %s", c.name, d))
 		}
 		delete(recorded, c.name)
@@ -115,7 +115,7 @@ func diffCases(kafka, zue []testCase) (lines []string) {
 	return lines
 }
 
-func diffAnswers(kafka, zue answer) (lines []string) {
+func diffResponses(kafka, zue answer) (lines []string) {
 	if k, z := kafka[root]["Connection"], zue[root]["Connection"]; k != z && (k == "closed" || z == "closed") {
 		return []string{fmt.Sprintf("Connection: %s => %s", cmp.Or(k, "-"), cmp.Or(z, "-"))}
 	}

@@ -19,8 +19,8 @@ type resources struct {
 // transactor returns a producer that the server does not know. It only makes requests.
 func (r resources) transactor() *transactor { return &transactor{name: r.group} }
 
-// rightsRequests has an ordinary request for each key that needs a right.
-var rightsRequests = map[kmsg.Key]func(resources) kmsg.Request{
+// permissionsRequests has an ordinary request for each key that needs a right.
+var permissionsRequests = map[kmsg.Key]func(resources) kmsg.Request{
 	kmsg.Produce: func(r resources) kmsg.Request { return produceRequest(r.topic, 0, encodeBatch(newBatch("a"))) },
 	kmsg.Fetch: func(r resources) kmsg.Request {
 		q, p := kmsg.NewPtrFetchRequest(), kmsg.NewFetchRequestTopicPartition()
@@ -177,9 +177,9 @@ var rightsRequests = map[kmsg.Key]func(resources) kmsg.Request{
 	},
 }
 
-// rightsUsers returns users with their ACLs. Each has one operation on the topics of all scripts, on their groups, or on the cluster.
+// permissionsUsers returns users with their ACLs. Each has one operation on the topics of all scripts, on their groups, or on the cluster.
 // Requests for offsets need two rights, so the users for topics have all rights on groups, and the other way round.
-func rightsUsers() (names []string, acls []creation) {
+func permissionsUsers() (names []string, acls []creation) {
 	const topic, group, cluster = kmsg.ACLResourceTypeTopic, kmsg.ACLResourceTypeGroup, kmsg.ACLResourceTypeCluster
 	add := func(resource kmsg.ACLResourceType, operations ...kmsg.ACLOperation) {
 		for _, operation := range operations {
@@ -208,8 +208,8 @@ var usersAdded sync.Map
 // error codes for users with one right each.
 func TestRights(t *testing.T) {
 	t.Parallel()
-	names, acls := rightsUsers()
-	for key, request := range rightsRequests {
+	names, acls := permissionsUsers()
+	for key, request := range permissionsRequests {
 		t.Run(key.Name(), func(t *testing.T) {
 			compare(t, withUsers, key, func(s *script) {
 				once, _ := usersAdded.LoadOrStore(s.target, new(sync.Once))
@@ -249,9 +249,9 @@ func TestRightsOnMissingTopics(t *testing.T) {
 			ask := func(name string, r kmsg.Request) {
 				s.add(fmt.Sprint(operation, ": ", name), outcome(s.labels.describe(c.send(r))))
 			}
-			ask("Metadata that creates", rightsRequests[kmsg.Metadata](missing))
+			ask("Metadata that creates", permissionsRequests[kmsg.Metadata](missing))
 			ask("Metadata by id", &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{TopicID: existing.id}}})
-			ask("DeleteTopics", rightsRequests[kmsg.DeleteTopics](missing))
+			ask("DeleteTopics", permissionsRequests[kmsg.DeleteTopics](missing))
 			ask("DeleteTopics by id", &kmsg.DeleteTopicsRequest{TimeoutMillis: 60_000, Topics: []kmsg.DeleteTopicsRequestTopic{{TopicID: existing.id}}})
 		}
 	})
@@ -289,7 +289,7 @@ func (s *script) resources(name string) resources {
 	s.produce(r.topic, 0, "a")
 	s.with(kmsg.OffsetCommit, 8, func() {
 		s.until("a commit", func() int16 {
-			return s.send(rightsRequests[kmsg.OffsetCommit](r)).(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode
+			return s.send(permissionsRequests[kmsg.OffsetCommit](r)).(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode
 		})
 	})
 	return r

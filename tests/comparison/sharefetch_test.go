@@ -151,7 +151,7 @@ func TestShareFetchLimits(t *testing.T) {
 func TestShareStart(t *testing.T) {
 	compare(t, plain, kmsg.ShareGroupHeartbeat, func(s *script) {
 		jobs := s.queue("earliest", 3)
-		s.must(changed(rightsRequests[kmsg.DeleteRecords](resources{topic: jobs}).(*kmsg.DeleteRecordsRequest), func(r *kmsg.DeleteRecordsRequest) {
+		s.must(changed(permissionsRequests[kmsg.DeleteRecords](resources{topic: jobs}).(*kmsg.DeleteRecordsRequest), func(r *kmsg.DeleteRecordsRequest) {
 			r.Topics[0].Partitions[0].Offset = 1
 		}))
 		w := s.newWorker("earliest", "a", jobs)

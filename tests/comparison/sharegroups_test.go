@@ -188,7 +188,7 @@ func TestShareKinds(t *testing.T) {
 			s.ask(state+": consumer description", &kmsg.ConsumerGroupDescribeRequest{Groups: []string{group}})
 			s.ask(state+": commit", commitRequest(group, committing(orders, 0)))
 			s.ask(state+": committed offsets", fetchOffsets(group, fetching(orders, 0)))
-			s.ask(state+": delete committed offsets", rightsRequests[kmsg.OffsetDelete](resources{orders, group}))
+			s.ask(state+": delete committed offsets", permissionsRequests[kmsg.OffsetDelete](resources{orders, group}))
 			s.ask(state+": delete", &kmsg.DeleteGroupsRequest{Groups: []string{group}})
 		}
 		c.await(1)

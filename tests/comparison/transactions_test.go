@@ -362,7 +362,7 @@ func TestTxnDescribe(t *testing.T) {
 		orders, users, p := s.topic("orders", 1), s.topic("users", 2), s.transactor("p")
 		ask := func(name string) {
 			s.ask(name, describeTransactions(p.name))
-			s.ask(name+": producers", rightsRequests[kmsg.DescribeProducers](resources{topic: orders}))
+			s.ask(name+": producers", permissionsRequests[kmsg.DescribeProducers](resources{topic: orders}))
 		}
 		s.ask("nothing", describeTransactions())
 		s.ask("unknown, empty, and twice", describeTransactions(s.name("missing"), "", p.name, p.name))

@@ -136,7 +136,7 @@ func TestSASLHandshake(t *testing.T) {
 		if s.version == 0 {
 			first := "n,,n=root,r=nonce"
 			c.write(append(binary.BigEndian.AppendUint32(nil, uint32(len(first))), first...))
-			s.expect("a message without a header", rawAnswer{Start: c.read()[:7]})
+			s.expect("a message without a header", rawResponse{Start: c.read()[:7]})
 		} else {
 			ask(c, "twice", "SCRAM-SHA-256")
 		}

@@ -22,7 +22,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/internal/authority"
+	"github.com/zue-log/zue/internal/pki"
 	"github.com/zue-log/zue/tests/harness"
 )
 
@@ -47,7 +47,7 @@ func startKubernetes(t *testing.T) *kubernetes {
 	needs(t, "etcd", "kube-apiserver", "kube-controller-manager", "kubectl", "helm")
 	k := &kubernetes{engine: newEngine(t), pods: map[string]*container{}, volumes: map[string]string{}}
 	dir := t.TempDir()
-	signer, err := authority.New(time.Now().Add(time.Hour))
+	signer, err := pki.NewCA(time.Now().Add(time.Hour))
 	require.NoError(t, err)
 	for name, text := range map[string]string{
 		"tokens": token + ",admin,1,system:masters\n", "signer.key": string(signer.Key), "signer.pem": string(signer.Cert),

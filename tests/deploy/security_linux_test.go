@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/internal/authority"
+	"github.com/zue-log/zue/internal/pki"
 	"github.com/zue-log/zue/net/api"
 )
 
@@ -26,8 +26,8 @@ func (o *operator) read(t *testing.T, name string) []byte {
 	return content
 }
 
-// keyLogin returns the options of a client that uses TLS, and logs in with the operator's current secret.
-func (o *operator) keyLogin(t *testing.T) client.Options {
+// keyAuth returns the options of a client that uses TLS, and logs in with the operator's current secret.
+func (o *operator) keyAuth(t *testing.T) client.Options {
 	t.Helper()
 	config := &tls.Config{RootCAs: x509.NewCertPool()}
 	require.True(t, config.RootCAs.AppendCertsFromPEM(o.read(t, "zue-tls/ca.pem")))
@@ -54,9 +54,9 @@ func testSecure(t *testing.T, o *operator, plain *load) *load {
 	require.Contains(t, o.fails(t, "up"), "only one side would use TLS")
 
 	// Node 1 starts with a certificate of the operator's own, which expires soon.
-	ca := authority.Pair{Cert: o.read(t, "zue-tls/ca.pem"), Key: o.read(t, "zue-tls/ca.key")}
+	ca := pki.Pair{Cert: o.read(t, "zue-tls/ca.pem"), Key: o.read(t, "zue-tls/ca.key")}
 	soon := time.Now().Add(time.Hour)
-	own, err := authority.Issue(ca, authority.Request{Hosts: []string{o.hosts[0].address}, Node: true, Expires: soon})
+	own, err := pki.Issue(ca, pki.Request{Hosts: []string{o.hosts[0].address}, Node: true, Expires: soon})
 	require.NoError(t, err)
 	name := filepath.Join(o.dir, "zue-tls/node-1")
 	require.NoError(t, os.WriteFile(name+".pem", own.Cert, 0o600))
@@ -68,7 +68,7 @@ func testSecure(t *testing.T, o *operator, plain *load) *load {
 	plain.stop(t)
 	require.Empty(t, plain.errors())
 
-	login := o.keyLogin(t)
+	login := o.keyAuth(t)
 	c, err := client.Dial(t.Context(), o.addresses()[:3], login)
 	require.NoError(t, err)
 	login.User, login.Password = "root", "the password of root"
@@ -91,12 +91,12 @@ func testSecure(t *testing.T, o *operator, plain *load) *load {
 
 // testChangeSecret interrupts a change of the secret, and repeats it.
 func testChangeSecret(t *testing.T, o *operator, l *load) {
-	old := o.keyLogin(t)
+	old := o.keyAuth(t)
 	o.disturb(t, "reloading", func(_ int, deploy *os.Process) { require.NoError(t, deploy.Kill()) }, "change-secret")
 	out := o.run(t, "change-secret")
 	t.Logf("FIGURE: the secret was changed; the longest append took %v", l.pause())
 	require.Empty(t, l.errors())
-	login := o.keyLogin(t)
+	login := o.keyAuth(t)
 	require.NotEqual(t, old.Password, login.Password)
 	require.NotContains(t, out, "restarts")
 	require.NotContains(t, out, login.Password)
@@ -118,10 +118,10 @@ func testNewWithTLS(t *testing.T, home string, h *host) {
 	o := &operator{dir: t.TempDir(), home: home}
 	o.run(t, "init", "--tls", h.address)
 	o.run(t, "up")
-	require.Equal(t, "required", h.security(t, o.keyLogin(t)).TLS)
+	require.Equal(t, "required", h.security(t, o.keyAuth(t)).TLS)
 
 	// A node that has just copied the users requires a login before it writes the file login-required.
-	c, err := client.Dial(t.Context(), []string{h.address + ":9000"}, o.keyLogin(t))
+	c, err := client.Dial(t.Context(), []string{h.address + ":9000"}, o.keyAuth(t))
 	require.NoError(t, err)
 	defer c.Close()
 	require.NoError(t, c.AddUser(t.Context(), "root", "the password of root"))

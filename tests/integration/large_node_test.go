@@ -33,7 +33,7 @@ func (n *largeNode) start() time.Duration {
 	c, err := client.Dial(n.t.Context(), []string{n.Address()}, client.Options{StallTimeout: time.Minute})
 	require.NoError(n.t, err)
 	n.t.Cleanup(func() { _ = c.Close() })
-	_, err = c.Log().Barrier(n.t.Context())
+	_, err = c.Log().ReadIndex(n.t.Context())
 	require.NoError(n.t, err)
 	n.c = c
 	return time.Since(began).Round(time.Millisecond)

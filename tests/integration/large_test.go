@@ -156,7 +156,7 @@ func fillSegments(t *testing.T, segments int) *largeNode {
 		require.NoError(t, n.c.CreateTopicsWith(t.Context(), 1, anyTime, "busy", "future", "quiet"))
 	}
 	busy, future, quiet := n.partitions("busy")[0], n.partitions("future")[0], n.partitions("quiet")[0]
-	filled, err := busy.Barrier(t.Context())
+	filled, err := busy.ReadIndex(t.Context())
 	require.NoError(t, err)
 	if int(filled) == segments {
 		return n

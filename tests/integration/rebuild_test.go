@@ -57,7 +57,7 @@ func values(t *testing.T, dir string) map[int]uint64 {
 	log, err := storage.Open(dir, storage.Options{ReadOnly: true, ManualCommit: true})
 	require.NoError(t, err)
 	defer log.Close()
-	require.NoError(t, log.Commit(log.LastPlace().Index))
+	require.NoError(t, log.Commit(log.LastPosition().Index))
 	it, err := log.Iterate(log.FirstOffset())
 	require.NoError(t, err)
 	defer it.Close()

@@ -43,12 +43,12 @@ func TestTopicDeletedByMistake(t *testing.T) {
 		return string(out)
 	}
 	require.EventuallyWithT(t, func(c *assert.CollectT) { // until a mark follows the records
-		assert.Regexp(c, `(?s)\nExact: .*"until":{"exact":true,"mark":`, restore(time.Now()))
+		assert.Regexp(c, `(?s)\nExact: .*"until":{"exact":true,"clock_time":`, restore(time.Now()))
 	}, time.Minute, 500*time.Millisecond)
 	between := time.Now()
 	sh.run(0, "seq 105 114 | zue-client produce orders --nodes "+s.Address())
 	s.client("topic delete", "orders", "--yes")
-	require.Regexp(t, `(?s)Not exact: the log ends at .*It lacks global offsets 106 to 11\d, .*"until":{"exact":false,"mark":"[^"]+","undecided":\[106,11\d]}`, restore(between))
+	require.Regexp(t, `(?s)Not exact: the log ends at .*It lacks global offsets 106 to 11\d, .*"until":{"exact":false,"clock_time":"[^"]+","undecided":\[106,11\d]}`, restore(between))
 
 	_, recipe, _ := strings.Cut(document(t, "docs/guides/point-in-time-recovery.md"), "## A topic was deleted by mistake")
 	recipe = strings.Split(recipe, "```")[1]

@@ -133,16 +133,16 @@ func newShareGroup(t *testing.T, c *cluster, name string) *shareGroup {
 	require.NoError(t, err)
 	t.Cleanup(func() { journal.Close() })
 	g := &shareGroup{consumerGroup: consumerGroup{group: newGroup(t, c, name), journal: journal}, aborted: map[int]bool{}}
-	g.createTopic(g.letterTopic(), 1)
+	g.createTopic(g.deadLetterTopic(), 1)
 	g.configureGroup(name, map[string]any{
 		"share.auto.offset.reset": "earliest", "share.heartbeat.interval.ms": heartbeat.Milliseconds(),
 		"share.record.lock.duration.ms": shortSession.Milliseconds(), "share.delivery.count.limit": 3,
-		"errors.deadletterqueue.topic.name": g.letterTopic(), "errors.deadletterqueue.copy.record.enable": true,
+		"errors.deadletterqueue.topic.name": g.deadLetterTopic(), "errors.deadletterqueue.copy.record.enable": true,
 	})
 	return g
 }
 
-func (g *shareGroup) letterTopic() string { return g.name + "-dead" }
+func (g *shareGroup) deadLetterTopic() string { return g.name + "-dead" }
 
 // joinAll replaces the list of members with a new member of each kind, and waits until they work.
 func (g *shareGroup) joinAll() {
@@ -261,7 +261,7 @@ func (g *shareGroup) checkAcceptances() {
 
 // checkOutcomes checks that a member has processed each record that has no dead letter. An aborted record must have neither outcome.
 func (g *shareGroup) checkOutcomes() {
-	processed, letters := map[int]int{}, g.deadLetters()
+	processed, deadLetters := map[int]int{}, g.deadLetters()
 	for _, e := range g.events() {
 		if e.kind == "processed" {
 			processed[recordNumber(g.t, e.partition)]++
@@ -269,29 +269,29 @@ func (g *shareGroup) checkOutcomes() {
 	}
 	repeated, kinds := 0, map[int]int{}
 	for n := range g.sent {
-		require.Equal(g.t, !g.aborted[n], processed[n] > 0 || letters[n], "whether record %d@%d has an outcome", n%partitions, n/partitions)
+		require.Equal(g.t, !g.aborted[n], processed[n] > 0 || deadLetters[n], "whether record %d@%d has an outcome", n%partitions, n/partitions)
 		repeated += max(processed[n]-1, 0)
-		if letters[n] {
+		if deadLetters[n] {
 			kinds[n/partitions%jobKinds]++
 		}
 	}
 	require.Positive(g.t, kinds[rejectedJob])
 	require.Positive(g.t, kinds[failingJob])
-	g.t.Logf("%d records, %d repetitions, %d dead letters by job: %v", g.sent, repeated, len(letters), kinds)
+	g.t.Logf("%d records, %d repetitions, %d dead letters by job: %v", g.sent, repeated, len(deadLetters), kinds)
 }
 
 // deadLetters returns the numbers of the records that have a dead letter. Each must have only one, with its value.
 func (g *shareGroup) deadLetters() map[int]bool {
 	var end kadm.ListedOffset
 	g.eventually("the end of the dead letters", func(ctx context.Context) error {
-		ends, err := g.admin.ListEndOffsets(ctx, g.letterTopic())
-		end, _ = ends.Lookup(g.letterTopic(), 0)
+		ends, err := g.admin.ListEndOffsets(ctx, g.deadLetterTopic())
+		end, _ = ends.Lookup(g.deadLetterTopic(), 0)
 		return cmp.Or(err, end.Err)
 	})
-	reader, letters := g.newClient(kgo.ConsumeTopics(g.letterTopic())), map[int]bool{}
+	reader, deadLetters := g.newClient(kgo.ConsumeTopics(g.deadLetterTopic())), map[int]bool{}
 	ctx, cancel := context.WithTimeout(g.t.Context(), timeout)
 	defer cancel()
-	for len(letters) < int(end.Offset) {
+	for len(deadLetters) < int(end.Offset) {
 		fetches := reader.PollFetches(ctx)
 		require.NoError(g.t, fetches.Err())
 		for r := range fetches.RecordsAll() {
@@ -301,9 +301,9 @@ func (g *shareGroup) deadLetters() map[int]bool {
 			}
 			n := recordNumber(g.t, headers["partition"]+"@"+headers["offset"])
 			require.Equal(g.t, strconv.Itoa(n), string(r.Value))
-			require.False(g.t, letters[n], "a second dead letter: %v", headers)
-			letters[n] = true
+			require.False(g.t, deadLetters[n], "a second dead letter: %v", headers)
+			deadLetters[n] = true
 		}
 	}
-	return letters
+	return deadLetters
 }

@@ -56,7 +56,7 @@ func (s *scene) useBucket() {
 }
 
 // awaitBase waits until a restore is possible.
-func (s *scene) awaitBase() { s.await("zue_bucket_newest_base", 1, math.MaxFloat64) }
+func (s *scene) awaitBase() { s.await("zue_bucket_newest_base_backup", 1, math.MaxFloat64) }
 
 func failUploads(s *scene) func() {
 	s.awaitBase()
@@ -184,6 +184,6 @@ func TestFirstBase(t *testing.T) {
 	s.awaitOutput("doctor", "the first base")
 	s.awaitWarning("the first base")
 	s.awaitOutput("status", "waits for a base")
-	s.await("zue_bucket_needs_base", 1, 1)
+	s.await("zue_bucket_needs_base_backup", 1, 1)
 	require.NoError(t, succeeded(s.run("status", "--check")))
 }

@@ -23,7 +23,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/internal/authority"
+	"github.com/zue-log/zue/internal/pki"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/tests/harness"
@@ -101,7 +101,7 @@ var faults = []fault{
 	{name: "many connections", tune: fewConnections, cause: connect, alerts: []string{"ZueConnections"}, shown: `zue_connections\{`, least: 19},
 	{name: "a certificate expires", tune: shortCertificate, alerts: []string{"ZueCertificateExpires"}, shown: "zue_certificate", least: 1},
 	{name: "the log was cut", tune: leaveCutFile, alerts: []string{"ZueLogCut"}, shown: "zue_log_cut_files", least: 1},
-	{name: "logins fail", cause: guessPasswords, alerts: []string{"ZueFailedLogins"}, shown: "zue_failed_logins", least: 25, minutes: 10},
+	{name: "logins fail", cause: guessPasswords, alerts: []string{"ZueAuthenticationFailures"}, shown: "zue_failed_authentications", least: 25, minutes: 10},
 	{name: "a transaction stays open", cause: leaveOpen, alerts: []string{"ZueLongTransaction"}, shown: "zue_oldest_transaction", least: 0.001},
 	{name: "aborts pile up", nodes: 3, cause: abortMany, alerts: []string{"ZueAbortedTransactions"}, shown: `zue_aborted_ranges\{`, least: 100_001},
 	{name: "a group stalls", cause: stallGroup, alerts: []string{"ZueGroupStalled"}, shown: "zue_group_lag", least: 1},
@@ -456,9 +456,9 @@ func connect(s *scene) func() {
 
 func shortCertificate(t *testing.T, o *server.MemberOptions) {
 	tomorrow := time.Now().Add(24 * time.Hour)
-	ca, err := authority.New(tomorrow)
+	ca, err := pki.NewCA(tomorrow)
 	require.NoError(t, err)
-	pair, err := authority.Issue(ca, authority.Request{Hosts: []string{"127.0.0.1"}, Expires: tomorrow})
+	pair, err := pki.Issue(ca, pki.Request{Hosts: []string{"127.0.0.1"}, Expires: tomorrow})
 	require.NoError(t, err)
 	dir := t.TempDir()
 	o.TLS = server.TLSOptions{CertFile: filepath.Join(dir, "cert"), KeyFile: filepath.Join(dir, "key"), Optional: true}

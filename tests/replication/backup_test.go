@@ -48,7 +48,7 @@ func (b *backups) begun() int {
 func (b *backups) interrupted() bool {
 	unfinished, err := filepath.Glob(filepath.Join(b.dir, "segments", "*", "*"+bucket.Unfinished+"*"))
 	require.NoError(b.t, err)
-	c, err := repository.Survey(b.t.Context(), bucket.Dir{Path: b.dir}, repository.Transfer{})
+	c, err := repository.List(b.t.Context(), bucket.Dir{Path: b.dir}, repository.Transfer{})
 	require.NoError(b.t, err)
 	return len(unfinished) > 0 || c.Interrupted()
 }

@@ -171,7 +171,7 @@ func TestRequestsToBucket(t *testing.T) {
 	s3 := startRemote(t)
 	c := startSingle(t, nil, "--bucket", s3.Location("zue"))
 	u := &uploading{c, s3, "zue"}
-	u.awaitBucket("the first base", func(b *api.BucketStatus) bool { return b.NewestBase > 0 })
+	u.awaitBucket("the first base", func(b *api.BucketStatus) bool { return b.NewestBaseBackup > 0 })
 	before := s3.Requests.Load()
 	produceAt(t, c.nodes[0], 1, duration)
 	seen := s3.Requests.Load() - before
@@ -192,7 +192,7 @@ func TestAgeOfUpload(t *testing.T) {
 	c := newDirectCluster(t, "--bucket", s3.Location("zue"))
 	c.waitHealthy()
 	u, direct := &uploading{c, s3, "zue"}, s3.Direct("zue")
-	u.awaitBucket("the first base", func(b *api.BucketStatus) bool { return b.NewestBase > 0 })
+	u.awaitBucket("the first base", func(b *api.BucketStatus) bool { return b.NewestBaseBackup > 0 })
 	s3.SetFaults(func(*http.Request) seaweed.Fault { return seaweed.Fault{Delay: 30 * time.Millisecond} })
 	ctx, stop := context.WithCancel(t.Context())
 	var watcher sync.WaitGroup
@@ -204,7 +204,7 @@ func TestAgeOfUpload(t *testing.T) {
 			if offset, err := cl.Append(ctx, nil, []byte("a")); err == nil {
 				acknowledged = append(acknowledged, slices.Repeat([]time.Time{time.Now()}, int(offset)+1-len(acknowledged))...)
 			}
-			if contents, err := repository.Survey(ctx, direct, repository.Transfer{}); err == nil && stored < uint64(len(acknowledged)) {
+			if contents, err := repository.List(ctx, direct, repository.Transfer{}); err == nil && stored < uint64(len(acknowledged)) {
 				oldest, stored = max(oldest, time.Since(acknowledged[stored])), contents.Ranges()[0].End.Offset
 			}
 		}

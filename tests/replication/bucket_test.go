@@ -63,9 +63,9 @@ func (u *uploading) awaitBucket(what string, holds func(*api.BucketStatus) bool)
 // awaitUpload waits until the bucket has all records that are acknowledged now.
 func (u *uploading) awaitUpload() {
 	u.t.Helper()
-	end, err := u.dial().Log().Barrier(u.t.Context())
+	end, err := u.dial().Log().ReadIndex(u.t.Context())
 	require.NoError(u.t, err)
-	u.awaitBucket("the upload", func(b *api.BucketStatus) bool { return b.EndOffset >= end && !b.NeedsBase })
+	u.awaitBucket("the upload", func(b *api.BucketStatus) bool { return b.EndOffset >= end && !b.NeedsBaseBackup })
 }
 
 // loseDisks kills all nodes, and deletes their data.
@@ -198,7 +198,7 @@ func testAllDisksLost(t *testing.T, s3 *seaweed.Server, prefix string) {
 		u.waitHealthy()
 	}
 	began := time.Now().UnixMilli()
-	u.awaitBucket("a new base", func(b *api.BucketStatus) bool { return b.NewestBase > began })
+	u.awaitBucket("a new base", func(b *api.BucketStatus) bool { return b.NewestBaseBackup > began })
 	s3.SetFaults(func(r *http.Request) seaweed.Fault {
 		if r.Method == http.MethodPost || r.Method == http.MethodDelete { // without deletions, the next moment stays restorable on a slow machine
 			return seaweed.Fault{Status: 403}
@@ -299,9 +299,9 @@ func (u *uploading) followerWarnings() string {
 
 // listing is the output of "zue-client backup list".
 type listing struct {
-	Bytes      int64
-	Bases      []struct{ Bytes int64 }
-	Restorable []struct{}
+	Bytes       int64
+	BaseBackups []struct{ Bytes int64 }
+	Restorable  []struct{}
 }
 
 func (u *uploading) listing() (l listing) {
@@ -446,6 +446,6 @@ func testIdleBucket(t *testing.T, s3 *seaweed.Server, prefix string) {
 		}
 		l := u.listing()
 		const trailerBytes = 9
-		return errorUnless(len(l.Bases) == 1 && l.Bytes == l.Bases[0].Bytes+int64(len(all)-2)*trailerBytes, fmt.Sprint(all))
+		return errorUnless(len(l.BaseBackups) == 1 && l.Bytes == l.BaseBackups[0].Bytes+int64(len(all)-2)*trailerBytes, fmt.Sprint(all))
 	})
 }

@@ -94,7 +94,7 @@ func TestCopyRate(t *testing.T) {
 	var target uint64
 	c.eventually("cleaning", func() error {
 		st, err := c.leader().status()
-		if target = st.FirstChainOffset; err == nil && target < end {
+		if target = st.FirstHashOffset; err == nil && target < end {
 			err = fmt.Errorf("the log begins at offset %d, not %d", target, end)
 		}
 		return err

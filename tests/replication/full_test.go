@@ -103,7 +103,7 @@ func TestAllDisksFill(t *testing.T) {
 	require.Contains(t, refusal.Message, "zue-client topic trim")
 	c.useReserve()
 	c.eventually("trimming", func() error {
-		end, err := large.Barrier(t.Context())
+		end, err := large.ReadIndex(t.Context())
 		if err == nil {
 			_, err = large.Trim(t.Context(), end)
 		}
@@ -191,7 +191,7 @@ func TestChangesOnFullDisks(t *testing.T) {
 		return hostile.AlterTopics(ctx, client.Settings{"retention.ms": fmt.Sprint(1e9 + int64(n))}, names...)
 	})
 	s.eventually("trimming", func() error {
-		end, err := records.Barrier(ctx)
+		end, err := records.ReadIndex(ctx)
 		if err == nil {
 			_, err = records.Via(s.root).Trim(ctx, end)
 		}

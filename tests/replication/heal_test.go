@@ -84,7 +84,7 @@ func (b *table) read(n *node) (map[uint64]*client.Record, error) {
 	if err != nil {
 		return nil, err
 	}
-	ends, err := topic.Barrier(ctx)
+	ends, err := topic.ReadIndex(ctx)
 	if err != nil {
 		return nil, err
 	}

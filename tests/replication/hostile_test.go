@@ -58,10 +58,10 @@ func besiege(t *testing.T, start func(t *testing.T, flags ...string) *cluster) *
 	for _, user := range []string{"root", hostileUser, honestUser} {
 		require.NoError(t, s.root.AddUser(ctx, user, password))
 	}
-	for _, g := range []api.Grant{{Right: api.RightAdmin, Pattern: "own*"}, {Right: api.RightRead, Pattern: "t*"}, {Right: api.RightWrite, Pattern: "t*"}} {
+	for _, g := range []api.Grant{{Permission: api.PermissionAdmin, Pattern: "own*"}, {Permission: api.PermissionRead, Pattern: "t*"}, {Permission: api.PermissionWrite, Pattern: "t*"}} {
 		require.NoError(t, s.root.Grant(ctx, hostileUser, g))
 	}
-	require.NoError(t, s.root.Grant(ctx, honestUser, api.Grant{Right: api.RightWrite, Pattern: "honest"}))
+	require.NoError(t, s.root.Grant(ctx, honestUser, api.Grant{Permission: api.PermissionWrite, Pattern: "honest"}))
 	require.NoError(t, s.root.CreateTopics(ctx, 1, "honest", "t"))
 	require.NoError(t, s.root.CreateTopics(ctx, widePartitions, "t-wide"))
 	var err error

@@ -81,8 +81,8 @@ func (l *load) run(ctx context.Context, id int, c *client.Client) {
 		case n < 9:
 			l.readSome(ctx, id, rng)
 		default:
-			o := l.called(&history.Operation{Client: id, Kind: history.Barrier})
-			if end, err := c.Barrier(ctx); err == nil {
+			o := l.called(&history.Operation{Client: id, Kind: history.ReadIndex})
+			if end, err := c.ReadIndex(ctx); err == nil {
 				l.returned(o, end)
 			}
 		}

@@ -64,7 +64,7 @@ func TestQueueOnFullDisks(t *testing.T) {
 	want(http.StatusOK, "POST", acknowledge, fmt.Sprintf(`{"reject":[%q]}`, got.Deliveries[1].Receipt))
 	require.Contains(t, string(want(http.StatusOK, "GET", "/v1/groups/g", "")), `"unwritten_dead_letters":1`)
 	c.eventually("trimming", func() error {
-		end, err := cl.Barrier(t.Context())
+		end, err := cl.ReadIndex(t.Context())
 		if err == nil {
 			_, err = cl.Trim(t.Context(), end)
 		}

@@ -297,8 +297,8 @@ func (c *cluster) stayAway(away *node) {
 	require.NoError(c.t, err)
 	away.Kill()
 	c.eventually("cleaning without the node", func() error {
-		if st, err := c.leader().status(); err != nil || st.FirstChainOffset <= before.EndOffset {
-			return fmt.Errorf("the log begins at %d, but the node ends at %d: %v", st.FirstChainOffset, before.EndOffset, err)
+		if st, err := c.leader().status(); err != nil || st.FirstHashOffset <= before.EndOffset {
+			return fmt.Errorf("the log begins at %d, but the node ends at %d: %v", st.FirstHashOffset, before.EndOffset, err)
 		}
 		return nil
 	})
@@ -317,7 +317,7 @@ func (c *cluster) stayAway(away *node) {
 func (s *stream) trim(ctx context.Context) {
 	p := s.topic.Partitions()[0]
 	for ; ctx.Err() == nil; <-time.After(100 * time.Millisecond) {
-		end, err := p.Barrier(ctx)
+		end, err := p.ReadIndex(ctx)
 		if err != nil || end < 100 {
 			continue
 		}

@@ -106,7 +106,7 @@ func TestRequestsOfTiering(t *testing.T) {
 	n := startSingle(t, settings, "--bucket", s3.Location("zue"), "--bucket-interval", "100ms", "--segment-size", "512KiB",
 		"--bucket-keep", scaled(48*time.Hour), "--segment-age", scaled(24*time.Hour), "--clean-interval", scaled(10*time.Second)).nodes[0]
 	produceAt(t, n, rate, 6*time.Hour/speed)
-	var objects, segments, bases atomic.Int64
+	var objects, segments, baseBackups atomic.Int64
 	s3.SetFaults(func(r *http.Request) seaweed.Fault {
 		switch put := r.Method == http.MethodPut; {
 		case strings.Contains(r.URL.Path, "/tier/"):
@@ -116,14 +116,14 @@ func TestRequestsOfTiering(t *testing.T) {
 		case put && strings.Contains(r.URL.Path, "/segments/"):
 			segments.Add(1)
 		case put && strings.Contains(r.URL.Path, "/base/"):
-			bases.Add(1)
+			baseBackups.Add(1)
 		}
 		return seaweed.Fault{}
 	})
 	produceAt(t, n, rate, 24*time.Hour/speed)
-	surveys := 4 * 30 * (listings + float64(7*bases.Load())) // each one reads a week's manifests
-	total := float64(30*(objects.Load()+segments.Load()+bases.Load())) + pieces + surveys + checks
+	surveys := 4 * 30 * (listings + float64(7*baseBackups.Load())) // each one reads a week's manifests
+	total := float64(30*(objects.Load()+segments.Load()+baseBackups.Load())) + pieces + surveys + checks
 	t.Logf("%.0f requests a month: %d for objects, %d for segments, %d for manifests, %.0f for pieces, %.0f for surveys",
-		total, 30*objects.Load(), 30*segments.Load(), 30*bases.Load(), pieces, surveys)
+		total, 30*objects.Load(), 30*segments.Load(), 30*baseBackups.Load(), pieces, surveys)
 	assert.Less(t, total, 1_300_000.0)
 }

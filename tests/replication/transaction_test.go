@@ -209,7 +209,7 @@ func TestRestoreOfDeletedTopicWithAborts(t *testing.T) {
 	n.Start()
 	p.transact("before the deletion", true)
 	cl := c.dial()
-	point, err := cl.Log().Barrier(t.Context())
+	point, err := cl.Log().ReadIndex(t.Context())
 	require.NoError(t, err)
 	require.NoError(t, cl.DeleteTopics(t.Context(), "orders"))
 	n.Stop()

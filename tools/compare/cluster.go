@@ -144,7 +144,7 @@ func (cl *cluster) start(ctx context.Context) error {
 	}
 	timeout := time.After(nodeTimeout)
 	for _, n := range cl.nodes {
-		for !answers(n.address) {
+		for !responses(n.address) {
 			select {
 			case <-n.exited:
 				return fmt.Errorf("the node at %s has exited:\n%s", n.address, n.log)
@@ -158,8 +158,8 @@ func (cl *cluster) start(ctx context.Context) error {
 	return nil
 }
 
-// answers reports whether a node answers Metadata, and names at least one broker. A client's back-off would distort the time of a start.
-func answers(address string) bool {
+// responses reports whether a node answers Metadata, and names at least one broker. A client's back-off would distort the time of a start.
+func responses(address string) bool {
 	conn, err := net.DialTimeout("tcp", address, time.Second)
 	if err != nil {
 		return false

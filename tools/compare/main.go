@@ -27,15 +27,15 @@ import (
 
 // options are the flags of the command.
 type options struct {
-	nodes    []int
-	systems  []system
-	works    *regexp.Regexp
-	passes   int
-	duration time.Duration
-	bytes    int64
-	server   string
-	port     int
-	chart    string
+	nodes     []int
+	systems   []system
+	workloads *regexp.Regexp
+	passes    int
+	duration  time.Duration
+	bytes     int64
+	server    string
+	port      int
+	chart     string
 }
 
 func main() {
@@ -64,7 +64,7 @@ func parseFlags(args []string) (o options, err error) {
 	flags := flag.NewFlagSet("compare", flag.ExitOnError)
 	nodes := flags.String("nodes", "1,3", "`sizes` of the clusters: 1, 3 or both")
 	names := flags.String("systems", "zue,kafka", "`columns` of the table: any of zue, kafka, zue-nosync and kafka-sync")
-	works := flags.String("works", "", "run only the works whose name, such as stream-100B/3, matches this `regexp` (default all)")
+	workloads := flags.String("workloads", "", "run only the works whose name, such as stream-100B/3, matches this `regexp` (default all)")
 	bytes := flags.String("bytes", "2GiB", "`size` of each cold topic")
 	flags.IntVar(&o.passes, "passes", 3, "`number` of times that each work runs")
 	flags.DurationVar(&o.duration, "duration", 4*time.Second, "length of a measurement; warm-ups and pauses are proportional to it")
@@ -98,11 +98,11 @@ func parseFlags(args []string) (o options, err error) {
 		return o, fmt.Errorf("-bytes %s: must be a size such as 2GiB", *bytes)
 	}
 	o.bytes = int64(size)
-	if o.works, err = regexp.Compile(*works); err != nil {
-		return o, fmt.Errorf("-works: %w", err)
+	if o.workloads, err = regexp.Compile(*workloads); err != nil {
+		return o, fmt.Errorf("-workloads: %w", err)
 	}
 	if len(o.sessions()) == 0 {
-		return o, fmt.Errorf("-works %s: matches no work of these nodes and systems; tools/compare/README.md lists the works", *works)
+		return o, fmt.Errorf("-workloads %s: matches no work of these nodes and systems; tools/compare/README.md lists the works", *workloads)
 	}
 	return o, nil
 }
@@ -185,7 +185,7 @@ func (c *comparison) runSession(ctx context.Context, s session) error {
 	}
 	defer cl.close()
 	var failures []error
-	for _, w := range s.works {
+	for _, w := range s.workloads {
 		name := w.nameWith(s.nodes)
 		figures, err := c.runWork(ctx, cl, w)
 		if ctx.Err() != nil {

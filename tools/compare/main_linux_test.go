@@ -47,11 +47,11 @@ func requireNothingLeft(t *testing.T, o options, dir string) {
 }
 
 func TestEachWork(t *testing.T) {
-	o, dir := tinyOptions(t, "-works", "/1|failover")
+	o, dir := tinyOptions(t, "-workloads", "/1|failover")
 	var out strings.Builder
 	require.NoError(t, compare(t.Context(), o, &out, log.New(t.Output(), "", log.Lmicroseconds)))
 	for _, s := range suites {
-		for _, w := range s.works {
+		for _, w := range s.workloads {
 			assert.Regexp(t, `\| `+w.nameWith(max(s.nodes, 1))+` \| [^|]+ \| [0-9]`, out.String())
 		}
 	}
@@ -72,7 +72,7 @@ func (c cancelAt) Write(p []byte) (int, error) {
 }
 
 func TestInterrupt(t *testing.T) {
-	o, dir := tinyOptions(t, "-works", "start|idle", "-nodes", "3", "-duration", "1h")
+	o, dir := tinyOptions(t, "-workloads", "start|idle", "-nodes", "3", "-duration", "1h")
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var out strings.Builder
@@ -88,12 +88,12 @@ func TestWithoutJava(t *testing.T) {
 }
 
 func TestSelection(t *testing.T) {
-	o, err := parseFlags([]string{"-works", "cold-100-one|(consume|single-64.*)/3", "-systems", "zue,kafka,kafka-sync"})
+	o, err := parseFlags([]string{"-workloads", "cold-100-one|(consume|single-64.*)/3", "-systems", "zue,kafka,kafka-sync"})
 	require.NoError(t, err)
 	var got []string
 	for _, s := range o.sessions() {
 		line := s.system.name
-		for _, w := range s.works {
+		for _, w := range s.workloads {
 			line += " " + w.nameWith(s.nodes)
 		}
 		got = append(got, line)
@@ -106,7 +106,7 @@ func TestSelection(t *testing.T) {
 		"kafka-sync single-64/3",
 	}, got)
 
-	_, err = parseFlags([]string{"-works", "failover", "-nodes", "1"})
+	_, err = parseFlags([]string{"-workloads", "failover", "-nodes", "1"})
 	assert.ErrorContains(t, err, "matches no work")
 }
 

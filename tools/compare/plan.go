@@ -24,14 +24,14 @@ type work struct {
 	writes  bool   // the variants of the systems run it, too
 }
 
-// nameWith returns the name in the table, which -works selects.
+// nameWith returns the name in the table, which -workloads selects.
 func (w work) nameWith(nodes int) string { return fmt.Sprintf("%s/%d", w.name, nodes) }
 
 // suite is a list of works that share a cluster.
 type suite struct {
 	nodes      int  // 0: any number
 	needsFirst bool // the first work writes the topic that the others read
-	works      []work
+	workloads  []work
 }
 
 // Each list of warm-ups has warmRequests, which compiles the code that all requests share.
@@ -52,7 +52,7 @@ var (
 )
 
 var suites = []suite{
-	{works: []work{
+	{workloads: []work{
 		{name: "start"},
 		{name: "stream-100B", writes: true, warmUps: forProducers, job: job{Kind: "stream", Partitions: 1, Size: 100}},
 		{name: "stream-1KiB", writes: true, warmUps: forProducers, job: job{Kind: "stream", Partitions: 100, Size: 1024}},
@@ -74,7 +74,7 @@ var suites = []suite{
 		{name: "create", warmUps: forProducers, job: job{Kind: "create", Partitions: 2000}},
 		{name: "idle", warmUps: forConsumers, job: job{Kind: "idle", Clients: 10, Partitions: 500}},
 	}},
-	{nodes: 3, works: []work{{name: "failover", job: job{Kind: "failover", Partitions: 12, Size: 100}}}},
+	{nodes: 3, workloads: []work{{name: "failover", job: job{Kind: "failover", Partitions: 12, Size: 100}}}},
 	coldSuite(1000, 1),
 	coldSuite(100, 16),
 }
@@ -82,7 +82,7 @@ var suites = []suite{
 // coldSuite fills a topic with batches of that many records of 1 KiB, and reads it from the disk.
 func coldSuite(partitions, batch int) suite {
 	prefix := fmt.Sprintf("cold-%d-", partitions)
-	return suite{nodes: 1, needsFirst: true, works: []work{
+	return suite{nodes: 1, needsFirst: true, workloads: []work{
 		{name: prefix + "fill", job: job{Kind: "fill", Topic: "cold", Partitions: partitions, Size: 1024, Batch: batch}},
 		{name: prefix + "one", cold: true, job: job{Kind: "replay", Topic: "cold"}},
 		{name: prefix + "all", cold: true, job: job{Kind: "consume", Topic: "cold"}},
@@ -96,9 +96,9 @@ func coldSuite(partitions, batch int) suite {
 
 // session is the life of one cluster.
 type session struct {
-	system system
-	nodes  int
-	works  []work
+	system    system
+	nodes     int
+	workloads []work
 }
 
 // sessions returns the sessions of one pass. The systems alternate, so that a slow minute of the machine hits each of them.
@@ -106,8 +106,8 @@ func (o options) sessions() (all []session) {
 	for _, nodes := range o.nodes {
 		for _, s := range suites {
 			for _, sys := range o.systems {
-				if works := o.selectWorks(s, sys, nodes); len(works) > 0 {
-					all = append(all, session{sys, nodes, works})
+				if workloads := o.selectWorkloads(s, sys, nodes); len(workloads) > 0 {
+					all = append(all, session{sys, nodes, workloads})
 				}
 			}
 		}
@@ -115,17 +115,17 @@ func (o options) sessions() (all []session) {
 	return all
 }
 
-func (o options) selectWorks(s suite, sys system, nodes int) []work {
+func (o options) selectWorkloads(s suite, sys system, nodes int) []work {
 	if s.nodes != 0 && s.nodes != nodes {
 		return nil
 	}
-	works := slices.DeleteFunc(slices.Clone(s.works), func(w work) bool {
+	workloads := slices.DeleteFunc(slices.Clone(s.workloads), func(w work) bool {
 		impossible := sys.kafka && w.job.Kind == "native"
 		sameAsDefault := sys.variant && !w.writes
-		return impossible || sameAsDefault || !o.works.MatchString(w.nameWith(nodes))
+		return impossible || sameAsDefault || !o.workloads.MatchString(w.nameWith(nodes))
 	})
-	if s.needsFirst && len(works) > 0 && works[0].name != s.works[0].name {
-		works = slices.Insert(works, 0, s.works[0])
+	if s.needsFirst && len(workloads) > 0 && workloads[0].name != s.workloads[0].name {
+		workloads = slices.Insert(workloads, 0, s.workloads[0])
 	}
-	return works
+	return workloads
 }

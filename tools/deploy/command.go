@@ -143,7 +143,7 @@ func (a *app) withCluster(ctx context.Context, do func(*cluster.Cluster) error) 
 		}
 		inventory.Programs = filepath.Dir(self)
 	}
-	login, err := machine.NewLogin()
+	login, err := machine.NewAuth()
 	if err != nil {
 		return err
 	}

@@ -34,7 +34,7 @@ cluster. With --tls, it also creates an authority for certificates. It does not 
 				return err
 			}
 			if withTLS {
-				err := cluster.NewAuthority(filepath.Join(filepath.Dir(a.inventory), cluster.TLSName))
+				err := cluster.NewCA(filepath.Join(filepath.Dir(a.inventory), cluster.TLSName))
 				if err != nil && !errors.Is(err, fs.ErrExist) {
 					return err
 				}

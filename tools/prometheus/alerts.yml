@@ -32,7 +32,7 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "replica {{ $labels.replica }} is not in sync"}
       - alert: ZueDamaged
-        expr: zue_damaged_places > 0 or increase(zue_damaged_reads_total[10m]) > 0 or increase(zue_failed_repairs_total[1d]) > 0
+        expr: zue_damaged_ranges > 0 or increase(zue_damaged_reads_total[10m]) > 0 or increase(zue_failed_repairs_total[1d]) > 0
         for: 15m
         labels: {severity: warning}
         annotations: {summary: "the log of {{ $labels.instance }} is damaged"}
@@ -109,8 +109,8 @@ groups:
         expr: zue_log_cut_files > 0
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} has cut off the end of its log after a crash; the records may have been acknowledged"}
-      - alert: ZueFailedLogins
-        expr: increase(zue_failed_logins_total[10m]) > 20
+      - alert: ZueAuthenticationFailures
+        expr: increase(zue_failed_authentications_total[10m]) > 20
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} has refused more than 20 logins in 10 minutes"}
       - alert: ZueLongTransaction

@@ -101,11 +101,11 @@ func (d *dumper) text(item inspect.Item) {
 func (d *dumper) printf(format string, args ...any) { _, _ = fmt.Fprintf(d.out, format, args...) }
 
 // start describes the start of a log or segment, which is at p.
-func start(p storage.Place) string {
-	if p == (storage.Place{}) {
+func start(p storage.Position) string {
+	if p == (storage.Position{}) {
 		return "starts with entry 1"
 	}
-	return fmt.Sprintf("starts after entry %d (term %d, next offset %d, chain %016x)", p.Index, p.Term, p.Offset, p.Chain)
+	return fmt.Sprintf("starts after entry %d (term %d, next offset %d, chain %016x)", p.Index, p.Term, p.Offset, p.ChainHash)
 }
 
 func stamp(ms int64, ok bool) string {
@@ -120,7 +120,7 @@ func (d *dumper) state(s *inspect.StateItem) {
 		d.printf("%s: missing, or never written\n", s.Path)
 		return
 	}
-	d.printf("%s: the log %s; durable up to entry %d; %d bytes of user data\n", s.Path, start(s.Origin), s.Mark, len(s.Data))
+	d.printf("%s: the log %s; durable up to entry %d; %d bytes of user data\n", s.Path, start(s.Origin), s.DurableIndex, len(s.Data))
 	if s.Shared {
 		d.printf("  shared: the log belongs to a node of a cluster with several members; only zue-server can open it\n")
 	}
@@ -135,8 +135,8 @@ func (d *dumper) state(s *inspect.StateItem) {
 			d.printf("  copy %d: %v; the log will replace it with the other copy when it is opened next\n", i+1, err)
 		}
 	}
-	if s.MarkErr != nil {
-		d.printf("  %v; without it, damage at the end of the log may look like a torn write\n", s.MarkErr)
+	if s.DurableIndexErr != nil {
+		d.printf("  %v; without it, damage at the end of the log may look like a torn write\n", s.DurableIndexErr)
 	}
 	if d.config.state {
 		d.printf("  sequence %d\n  data %s\n", s.Sequence, quote(append([]byte{}, s.Data...), true))
@@ -175,7 +175,7 @@ func (d *dumper) entry(item *inspect.EntryItem) {
 		codec, times = describe(e.Body)
 	}
 	d.printf("%12d %8d %5d %-14s %-7s %8d %-6s %016x %s\n", item.Position, e.Index, e.Term, offsets(e.Offset, e.Span), e.Kind, len(e.Body),
-		codec, e.Chain, times)
+		codec, e.ChainHash, times)
 	if e.Kind == storage.KindBatches {
 		d.table(item)
 	}

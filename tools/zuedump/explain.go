@@ -95,8 +95,8 @@ func (d *dumper) explainDamage(x *inspect.DamageItem) explanation {
 	}
 	meaning := "Damaged: "
 	switch {
-	case x.Mark.Source != inspect.MarkNone:
-		meaning += x.Mark.String() + ", so these bytes were on disk and have changed since."
+	case x.DurableIndex.Source != inspect.SourceNone:
+		meaning += x.DurableIndex.String() + ", so these bytes were on disk and have changed since."
 	case d.sealed:
 		meaning += "everything in a sealed segment was durable before its footer was written, so these bytes have changed since."
 	case x.From == 0:
@@ -123,7 +123,7 @@ func explainGap(g *inspect.GapItem) explanation {
 	missing := fmt.Sprintf("%020d.log", g.Want.Index+1)
 	switch {
 	case g.AtEnd:
-		return explanation{"Missing: " + g.Mark.String() + ". One or more segments at the end of the log are missing.",
+		return explanation{"Missing: " + g.DurableIndex.String() + ". One or more segments at the end of the log are missing.",
 			copyFirst + " Look for " + missing + " and later .log files, and put them back. " + replace}
 	case g.Found.Index > g.Want.Index:
 		return explanation{fmt.Sprintf("Missing: the .log files with entries %d to %d (offsets %d to %d) are not in the directory. Zue removes segments only from the start of the log, and updates the state file first.",
@@ -153,7 +153,7 @@ func (d *dumper) space(s *inspect.SpaceItem) {
 func (d *dumper) explainSpace(s *inspect.SpaceItem) explanation {
 	e := explanation{
 		fmt.Sprintf("Probably no damage: nothing proves that entry %d was ever durable (%s). Most likely it was being written when the process or the machine stopped, or it is being written now.",
-			s.Next.Index+1, s.Mark),
+			s.Next.Index+1, s.DurableIndex),
 		"Nothing: the log will move these bytes to a cut file when it is opened next. With sync \"always\", they contain no acknowledged append, unless the process was killed less than a second after the acknowledgement and the disk damaged the entry later.",
 	}
 	if d.alone {

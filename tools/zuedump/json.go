@@ -25,7 +25,7 @@ func (d *dumper) json(item inspect.Item) {
 	case *inspect.StateItem:
 		d.write("state", stateObject(item))
 	case *inspect.SegmentItem:
-		d.write("segment", object{"path": item.Path, "size": item.Size, "before": placeObject(item.Before), "created": item.Created.UnixMilli(),
+		d.write("segment", object{"path": item.Path, "size": item.Size, "before": positionObject(item.Before), "created": item.Created.UnixMilli(),
 			"sealed": item.Sealed, "cleaned": item.Cleaned, "void": item.Void, "beyond": item.Beyond, "error": text(item.Err)})
 	case *inspect.EntryItem:
 		d.write("entry", entryObject(item))
@@ -42,19 +42,19 @@ func (d *dumper) json(item inspect.Item) {
 	case *inspect.DamageItem:
 		e := d.explainDamage(item)
 		d.write("damage", object{"path": item.Path, "from": item.From, "to": item.To, "index": item.Index, "offset": item.Offset,
-			"reason": text(item.Err), "durable_mark": markObject(item.Mark), "flaws": flawObjects(item.Flaws()), "meaning": e.meaning, "advice": e.advice})
+			"reason": text(item.Err), "durable_index": markObject(item.DurableIndex), "flaws": flawObjects(item.Flaws()), "meaning": e.meaning, "advice": e.advice})
 	case *inspect.GapItem:
 		e := explainGap(item)
-		d.write("gap", object{"path": item.Path, "want": placeObject(item.Want), "found": placeObject(item.Found), "at_end": item.AtEnd,
-			"reason": item.Corruption().Reason, "durable_mark": markObject(item.Mark), "meaning": e.meaning, "advice": e.advice})
+		d.write("gap", object{"path": item.Path, "want": positionObject(item.Want), "found": positionObject(item.Found), "at_end": item.AtEnd,
+			"reason": item.Corruption().Reason, "durable_index": markObject(item.DurableIndex), "meaning": e.meaning, "advice": e.advice})
 	case *inspect.SpaceItem:
 		d.write("space", d.spaceObject(item))
 	case *inspect.FooterItem:
-		d.write("footer", object{"path": item.Path, "position": item.Position, "end": item.End, "last": placeObject(item.Last),
+		d.write("footer", object{"path": item.Path, "position": item.Position, "end": item.End, "last": positionObject(item.Last),
 			"max_timestamp": optional(item.MaxTime, item.HasTime)})
 	case *inspect.IndexItem:
 		d.write("index", object{"path": item.Path, "health": item.Health.String(), "error": text(item.Err), "points": item.Count,
-			"end": item.End, "last": placeObject(item.Last)})
+			"end": item.End, "last": positionObject(item.Last)})
 		if d.config.index {
 			d.jsonPoints(item)
 		}
@@ -98,13 +98,13 @@ func putBytes(o object, name string, b []byte) {
 	}
 }
 
-func placeObject(p storage.Place) object {
-	return object{"index": p.Index, "term": p.Term, "offset": p.Offset, "chain": fmt.Sprintf("%016x", p.Chain)}
+func positionObject(p storage.Position) object {
+	return object{"index": p.Index, "term": p.Term, "offset": p.Offset, "chain_hash": fmt.Sprintf("%016x", p.ChainHash)}
 }
 
 // markObject returns nil if there is no mark.
-func markObject(m inspect.DurableMark) any {
-	source := map[inspect.MarkSource]string{inspect.MarkState: "state", inspect.MarkEntry: "entry", inspect.MarkFooter: "footer"}[m.Source]
+func markObject(m inspect.DurableIndex) any {
+	source := map[inspect.DurableIndexSource]string{inspect.SourceState: "state", inspect.SourceEntry: "entry", inspect.SourceFooter: "footer"}[m.Source]
 	if source == "" {
 		return nil
 	}
@@ -120,8 +120,8 @@ func flawObjects(flaws []inspect.Flaw) []object {
 }
 
 func stateObject(s *inspect.StateItem) object {
-	o := object{"path": s.Path, "missing": s.Missing, "sequence": s.Sequence, "origin": placeObject(s.Origin), "reset": s.Reset, "shared": s.Shared, "keep": s.Keep,
-		"durable_mark": s.Mark, "copies": []any{text(s.Copies[0]), text(s.Copies[1])}, "mark_error": text(s.MarkErr)}
+	o := object{"path": s.Path, "missing": s.Missing, "sequence": s.Sequence, "origin": positionObject(s.Origin), "reset": s.Reset, "shared": s.Shared, "keep": s.Keep,
+		"durable_index": s.DurableIndex, "copies": []any{text(s.Copies[0]), text(s.Copies[1])}, "durable_index_error": text(s.DurableIndexErr)}
 	putBytes(o, "data", s.Data)
 	return o
 }
@@ -130,7 +130,7 @@ func entryObject(item *inspect.EntryItem) object {
 	e := &item.Entry
 	o := object{"path": item.Path, "position": item.Position, "size": item.Size, "index": e.Index, "term": e.Term, "offset": e.Offset,
 		"span": e.Span, "kind": e.Kind.String(), "bytes": len(e.Body), "checksum": fmt.Sprintf("%08x", e.Checksum),
-		"chain": fmt.Sprintf("%016x", e.Chain), "durable_mark": e.Mark, "resumed": item.Resumed,
+		"chain_hash": fmt.Sprintf("%016x", e.ChainHash), "durable_index": e.DurableIndex, "resumed": item.Resumed,
 		"codec": nil, "records": 0, "base_timestamp": nil, "max_timestamp": nil}
 	if e.Kind == storage.KindData {
 		describeBatch(o, e.Body)
@@ -177,8 +177,8 @@ func recordObject(partition uint32, offset uint64, r *storage.Record) object {
 }
 
 func (d *dumper) spaceObject(s *inspect.SpaceItem) object {
-	o := object{"path": s.Path, "from": s.From, "to": s.To, "torn_bytes": s.Used, "reason": text(s.Err), "next": placeObject(s.Next),
-		"durable_mark": markObject(s.Mark), "flaws": flawObjects(s.Flaws()), "meaning": "zeros", "advice": ""}
+	o := object{"path": s.Path, "from": s.From, "to": s.To, "torn_bytes": s.Used, "reason": text(s.Err), "next": positionObject(s.Next),
+		"durable_index": markObject(s.DurableIndex), "flaws": flawObjects(s.Flaws()), "meaning": "zeros", "advice": ""}
 	if s.Used > 0 {
 		e := d.explainSpace(s)
 		o["meaning"], o["advice"] = e.meaning, e.advice

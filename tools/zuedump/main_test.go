@@ -74,7 +74,7 @@ func addBatches(t *testing.T, dir string) {
 		{Partition: 7, Count: 1, Offset: 0, Length: uint32(len(one)), Checksum: batch.Checksum(one)},
 		{Partition: 0, Count: 2, Offset: l.EndOffset(), Length: uint32(len(two)), Checksum: batch.Checksum(two)},
 	})
-	p := l.LastPlace()
+	p := l.LastPosition()
 	require.NoError(t, l.WriteEntries(storage.NewEntry(p.Index+1, p.Term, storage.KindBatches, append(append(body, one...), two...))))
 	require.NoError(t, l.SetState(storage.State{Data: []byte("term 1"), Keep: 5}))
 	require.NoError(t, l.Close())
@@ -161,7 +161,7 @@ func clean(t *testing.T, dir string) {
 	w, err := l.Extend() // seals the last segment
 	require.NoError(t, err)
 	require.NoError(t, w.Discard())
-	require.NoError(t, l.Clean(0, l.LastPlace().Index, func(index uint64, r batch.Row, body []byte) ([]byte, error) {
+	require.NoError(t, l.Clean(0, l.LastPosition().Index, func(index uint64, r batch.Row, body []byte) ([]byte, error) {
 		if index == 2 || r.Partition == 7 {
 			return body, nil
 		}

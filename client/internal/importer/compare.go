@@ -48,12 +48,12 @@ func (r *reader) peek() (_ *batch.Record, err error) {
 
 func (im *Importer) readSource(ctx context.Context, p *partition, from, end int64) *reader {
 	return &reader{next: from, end: end, fetch: func(from int64) (records []batch.Record, next int64, err error) {
-		answers, err := im.source.fetch(ctx, []position{{p.sourcePartition, from}}, compareBytes)
+		responses, err := im.source.fetch(ctx, []position{{p.sourcePartition, from}}, compareBytes)
 		if err != nil {
 			return nil, 0, err
 		}
 		options := kgo.ProcessFetchPartitionOpts{Offset: from, IsolationLevel: kgo.ReadCommitted()}
-		decoded, next := kgo.ProcessFetchPartition(options, &answers[0], decompressor, nil)
+		decoded, next := kgo.ProcessFetchPartition(options, &responses[0], decompressor, nil)
 		records = make([]batch.Record, len(decoded.Records))
 		for i, r := range decoded.Records {
 			records[i] = recordOf(r)

@@ -24,7 +24,7 @@ func (im *Importer) CopyPartition(ctx context.Context, from, to *client.Partitio
 	}
 	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
 	defer cancel()
-	end, err := to.Barrier(ctx) // a repeated request may have been refused for an attempt that was never committed
+	end, err := to.ReadIndex(ctx) // a repeated request may have been refused for an attempt that was never committed
 	if err != nil {
 		return err
 	}

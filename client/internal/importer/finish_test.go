@@ -118,5 +118,5 @@ func TestFinishCopiesTheLatestSettings(t *testing.T) {
 		assert.NoError(t, m.source.AlterTopics(t.Context(), client.Settings{"retention.ms": "777000"}, "a"))
 	}))
 	require.NoError(t, err)
-	require.Contains(t, topics["a"].Settings, api.Setting{Name: "retention.ms", Value: "777000", Own: true})
+	require.Contains(t, topics["a"].Settings, api.Setting{Name: "retention.ms", Value: "777000", Overridden: true})
 }

@@ -65,12 +65,12 @@ func (im *Importer) fetchOffsets(ctx context.Context, cluster *kgo.Client, g *gr
 		}
 		err = cmp.Or(failed, answer.Err, answer.Offsets.Error())
 	} else {
-		answers, failed := kadm.NewClient(cluster).FetchOffsets(kadm.RequireStable(ctx), g.name)
-		for _, o := range answers.Sorted() {
+		responses, failed := kadm.NewClient(cluster).FetchOffsets(kadm.RequireStable(ctx), g.name)
+		for _, o := range responses.Sorted() {
 			o.LeaderEpoch = -1
 			offsets.Add(o.Offset)
 		}
-		err = cmp.Or(failed, answers.Error())
+		err = cmp.Or(failed, responses.Error())
 	}
 	offsets.KeepFunc(func(o kadm.Offset) bool { return o.At >= 0 })
 	if errors.Is(err, kerr.GroupIDNotFound) {
@@ -135,9 +135,9 @@ func (im *Importer) replaceOffsets(ctx context.Context, g *group, old kadm.Topic
 	if !g.shared() {
 		return zue.CommitAllOffsets(ctx, g.name, g.offsets)
 	}
-	answers, err := zue.AlterShareGroupOffsets(ctx, g.name, g.offsets)
+	responses, err := zue.AlterShareGroupOffsets(ctx, g.name, g.offsets)
 	for _, o := range g.offsets.Sorted() {
-		refused, _ := answers.Lookup(o.Topic, o.Partition)
+		refused, _ := responses.Lookup(o.Topic, o.Partition)
 		err = cmp.Or(err, refused)
 	}
 	return err
@@ -145,9 +145,9 @@ func (im *Importer) replaceOffsets(ctx context.Context, g *group, old kadm.Topic
 
 func deleteOffsets(ctx context.Context, zue *kadm.Client, g *group, partitions kadm.TopicsSet) error {
 	if g.shared() {
-		answers, err := zue.DeleteShareGroupOffsets(ctx, g.name, partitions.Topics()...)
-		return cmp.Or(err, answers.Error())
+		responses, err := zue.DeleteShareGroupOffsets(ctx, g.name, partitions.Topics()...)
+		return cmp.Or(err, responses.Error())
 	}
-	answers, err := zue.DeleteOffsets(ctx, g.name, partitions)
-	return cmp.Or(err, answers.Error())
+	responses, err := zue.DeleteOffsets(ctx, g.name, partitions)
+	return cmp.Or(err, responses.Error())
 }

@@ -209,12 +209,12 @@ func (im *Importer) step(ctx context.Context, lane []*partition) error {
 		}
 	}
 	if len(from) > 0 {
-		answers, err := im.source.fetch(ctx, from, laneBytes)
+		responses, err := im.source.fetch(ctx, from, laneBytes)
 		if err != nil {
 			return err
 		}
 		for i, p := range reading {
-			if err := a.addAnswer(ctx, p, &answers[i]); err != nil {
+			if err := a.addResponse(ctx, p, &responses[i]); err != nil {
 				return err
 			}
 		}
@@ -256,8 +256,8 @@ type appender struct {
 	done    Progress // what the batches add to the progress, or take from the lag
 }
 
-// addAnswer adds the committed records of a partition from a fetch, and the gap after them.
-func (a *appender) addAnswer(ctx context.Context, p *partition, answer *fetched) error {
+// addResponse adds the committed records of a partition from a fetch, and the gap after them.
+func (a *appender) addResponse(ctx context.Context, p *partition, answer *fetched) error {
 	from := p.next()
 	batches, next, err := committedBatches(answer, from)
 	if errors.Is(err, batch.ErrTooLarge) || errors.Is(err, batch.ErrUnsupported) {

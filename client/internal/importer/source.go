@@ -207,9 +207,9 @@ func (s *source) fetch(ctx context.Context, from []position, maxBytes int) ([]fe
 		if answer.ThrottleMillis > 0 && len(answer.Topics) == 0 {
 			continue // the source's quota is exceeded, and the client delays its next request
 		}
-		answers, bytes, err := match(from, answer)
+		responses, bytes, err := match(from, answer)
 		s.pace.add(bytes)
-		return answers, err
+		return responses, err
 	}
 }
 
@@ -229,7 +229,7 @@ func fetchRequest(from []position, maxBytes int32) *kmsg.FetchRequest {
 }
 
 // match returns the answer for each position, and the length of all batches.
-func match(from []position, answer *kmsg.FetchResponse) (answers []fetched, bytes int, err error) {
+func match(from []position, answer *kmsg.FetchResponse) (responses []fetched, bytes int, err error) {
 	names := map[[16]byte]string{} // newer versions have only the ids of topics
 	for _, p := range from {
 		names[p.topic.id] = p.topic.name
@@ -246,12 +246,12 @@ func match(from []position, answer *kmsg.FetchResponse) (answers []fetched, byte
 		if err := cmp.Or(kerr.ErrorForCode(answer.ErrorCode), kerr.ErrorForCode(a.ErrorCode)); err != nil {
 			return nil, bytes, fmt.Errorf("read the source's %s at offset %d: %w", p, p.offset, err)
 		}
-		answers = append(answers, a)
+		responses = append(responses, a)
 	}
 	if bytes == 0 { // this does not prove a gap: Kafka also answers so when its remote storage is slow
 		return nil, 0, fmt.Errorf("read the source's %s at offset %d: the answer has no records", from[0], from[0].offset)
 	}
-	return answers, bytes, nil
+	return responses, bytes, nil
 }
 
 // pacer limits a rate. Its methods may be called concurrently.

@@ -66,7 +66,7 @@ func (im *Importer) zueTopics(ctx context.Context) (map[string]api.Topic, error)
 
 // ZueTopics describes all topics of Zue, with all changes that were acknowledged before the call.
 func ZueTopics(ctx context.Context, zue *client.Client) (map[string]api.Topic, error) {
-	_, err := zue.Barrier(ctx)
+	_, err := zue.ReadIndex(ctx)
 	if refusedWith(err, wire.CodeForbidden) {
 		return nil, fmt.Errorf("an import needs an administrator: %w", err)
 	}

@@ -135,8 +135,8 @@ func (c *settingsCheck) validate(ctx context.Context, name string, partitions in
 	for name, value := range settings {
 		configs[name] = &value
 	}
-	answers, err := kadm.NewClient(c.zue).ValidateCreateTopics(ctx, int32(partitions), -1, configs, name)
-	answer := answers[name]
+	responses, err := kadm.NewClient(c.zue).ValidateCreateTopics(ctx, int32(partitions), -1, configs, name)
+	answer := responses[name]
 	if err == nil && answer.Err != nil {
 		err = &refusal{answer.Err, cmp.Or(answer.ErrMessage, answer.Err.Error())}
 	}
@@ -205,9 +205,9 @@ func (t *topic) changesFor(settings client.Settings) client.Settings {
 	changes := maps.Clone(settings)
 	for _, s := range t.zue.Settings {
 		switch wanted, found := settings[s.Name]; {
-		case s.Own && !found:
+		case s.Overridden && !found:
 			changes[s.Name] = ""
-		case s.Own && strings.TrimSpace(wanted) == s.Value:
+		case s.Overridden && strings.TrimSpace(wanted) == s.Value:
 			delete(changes, s.Name)
 		}
 	}

@@ -27,7 +27,7 @@ type account struct {
 
 // catchUp applies all events that were acknowledged before the call.
 func (a *account) catchUp(ctx context.Context) error {
-	end, err := a.events.Barrier(ctx)
+	end, err := a.events.ReadIndex(ctx)
 	if err != nil {
 		return err
 	}

@@ -57,10 +57,10 @@ func TestFailedJobIsDeliveredAgain(t *testing.T) {
 	}
 
 	worker.Go(func() { assert.ErrorIs(t, run(ctx, node), context.Canceled) })
-	for letters := 0; letters < 2; { // of /missing and /down
+	for deadLetters := 0; deadLetters < 2; { // of /missing and /down
 		dead := kafka.PollFetches(ctx)
 		require.NoError(t, dead.Err())
-		letters += dead.NumRecords()
+		deadLetters += dead.NumRecords()
 	}
 	want := map[string]int{"/fine": 1, "/flaky": 3, "/missing": 1, "/down": 5}
 	require.EventuallyWithT(t, func(t *assert.CollectT) {

@@ -11,7 +11,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/zue-log/zue/internal/recordtext"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 const (
@@ -54,10 +54,10 @@ func Memory(text []byte) int {
 func (s *Schema) Decode(text []byte, argument any) error {
 	var members map[string]any
 	if err := recordtext.Decode(text, &members); err != nil {
-		return fault.New(fault.InvalidRequest, "the argument %w", err)
+		return errcode.New(errcode.InvalidRequest, "the argument %w", err)
 	}
 	if members == nil {
-		return fault.New(fault.InvalidRequest, "the argument must be a JSON object")
+		return errcode.New(errcode.InvalidRequest, "the argument must be a JSON object")
 	}
 	var result huma.ValidateResult
 	huma.Validate(s.registry, s.Schema, huma.NewPathBuffer(nil, 0), huma.ModeWriteToServer, members, &result)
@@ -67,10 +67,10 @@ func (s *Schema) Decode(text []byte, argument any) error {
 		violations = append(violations, cmp.Or(detail.Location, "the argument")+": "+detail.Message)
 	}
 	if len(violations) > 0 {
-		return fault.New(fault.InvalidRequest, "%s", strings.Join(violations, "; "))
+		return errcode.New(errcode.InvalidRequest, "%s", strings.Join(violations, "; "))
 	}
 	if err := recordtext.DecodeWithIntegers(text, argument); err != nil {
-		return fault.New(fault.InvalidRequest, "the argument %w", err)
+		return errcode.New(errcode.InvalidRequest, "the argument %w", err)
 	}
 	for name, f := range s.Fields {
 		if value := s.Properties[name].Default; value != nil && members[name] == nil {

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/net/api"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 func TestDefaults(t *testing.T) {
@@ -21,7 +21,7 @@ func TestDefaults(t *testing.T) {
 // A follower encodes an accepted argument again, and the leader must get the same.
 func FuzzDecode(f *testing.F) {
 	f.Add([]byte(`{"changes":[{"op":"create","name":"a","partitions":2.0,"settings":[{"name":"b","value":""}]}]}`))
-	f.Add([]byte(`{"user":"a","right":"read","on":"*"}`))
+	f.Add([]byte(`{"user":"a","permission":"read","on":"*"}`))
 	f.Add([]byte(`{"user":"a","expires":"2030-01-01T00:00:00+01:00","hash":"` + strings.Repeat("1f", 32) + `"}`))
 	f.Add([]byte(`{"user":"a","credentials":[{"mechanism":1,"iterations":1,"salt":"CQ==","stored_key":"","server_key":""}]}`))
 	schemas := map[reflect.Type]*Schema{}
@@ -32,7 +32,7 @@ func FuzzDecode(f *testing.F) {
 		for typ, schema := range schemas {
 			onFollower, onLeader := reflect.New(typ).Interface(), reflect.New(typ).Interface()
 			if err := schema.Decode(text, onFollower); err != nil {
-				require.ErrorIs(t, err, fault.InvalidRequest)
+				require.ErrorIs(t, err, errcode.InvalidRequest)
 				continue
 			}
 			forwarded, err := json.Marshal(onFollower)

@@ -12,7 +12,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // UserOp is the kind of a [UserChange].
@@ -55,19 +55,19 @@ type UserChange struct {
 // Change returns the encoded table after all changes, or a fault if one of them is impossible. The first user becomes an
 // administrator. Adding the same user or token again succeeds, so that clients can retry.
 func (t *Table) Change(changes []UserChange, by Identity) ([]byte, error) {
-	rights := All
+	permissions := All
 	if by.IsUser() { // checked again, or a waiting change could undo the lockout of its author
-		rights = t.rights(&by)
+		permissions = t.permissions(&by)
 	}
 	next := &Table{seed: t.seed, users: map[string]*User{}}
 	maps.Copy(next.users, t.users)
 	for _, m := range changes {
-		if err := cmp.Or(rights.CheckChange(m, &by), Validate(m)); err != nil {
+		if err := cmp.Or(permissions.CheckChange(m, &by), Validate(m)); err != nil {
 			return nil, err
 		}
 		first := len(next.users) == 0
 		if first && len(m.Credentials) == 0 {
-			return nil, fault.New(fault.UnknownUser, "there is no user %s: add an administrator first", m.Name)
+			return nil, errcode.New(errcode.UnknownUser, "there is no user %s: add an administrator first", m.Name)
 		}
 		if err := next.applyRequest(m); err != nil {
 			return nil, err
@@ -80,16 +80,16 @@ func (t *Table) Change(changes []UserChange, by Identity) ([]byte, error) {
 			delete(next.users, m.Name)
 		}
 		if u := t.users[m.Name]; u != nil && u.canAdminister() && !next.hasAdministrator() {
-			return nil, fault.New(fault.InvalidUser, "%s is the last administrator: first grant admin on * to another user", m.Name)
+			return nil, errcode.New(errcode.InvalidUser, "%s is the last administrator: first grant admin on * to another user", m.Name)
 		}
 	}
 	b := next.encode()
 	if len(b) > MaxBytes || len(next.users) > api.MaxUsers {
-		return nil, fault.New(fault.InvalidUser, "too many users, grants and tokens: the limits are %d users and %d bytes", api.MaxUsers, MaxBytes)
+		return nil, errcode.New(errcode.InvalidUser, "too many users, grants and tokens: the limits are %d users and %d bytes", api.MaxUsers, MaxBytes)
 	}
 	createsToken := slices.ContainsFunc(changes, func(m UserChange) bool { return m.Op == UserCreateToken })
-	if createsToken && len(b) > maxTokenBytes && !rights.Administrator() {
-		return nil, fault.New(fault.InvalidUser,
+	if createsToken && len(b) > maxTokenBytes && !permissions.Administrator() {
+		return nil, errcode.New(errcode.InvalidUser,
 			"users, grants and tokens would take more than %d bytes: revoke tokens, or ask an administrator to create this one", maxTokenBytes)
 	}
 	return b, nil
@@ -125,7 +125,7 @@ var (
 // CheckNewName returns a fault unless [UserAdd] accepts a name.
 func CheckNewName(name string) error {
 	if !plainName.MatchString(name) {
-		return fault.New(fault.InvalidUser,
+		return errcode.New(errcode.InvalidUser,
 			"user name %.100q: must start with a letter or digit, and have up to 64 letters, digits, '.', '_', '@' and '-'", name)
 	}
 	return nil
@@ -139,7 +139,7 @@ func Validate(m UserChange) error {
 		}
 	}
 	if len(m.Credentials) == 0 && (m.Op == UserAdd || m.Op == UserPassword || m.Op == UserSetCredentials) {
-		return fault.New(fault.InvalidUser, "user %.100q needs a credential", m.Name)
+		return errcode.New(errcode.InvalidUser, "user %.100q needs a credential", m.Name)
 	}
 	return checkFields(m)
 }
@@ -148,10 +148,10 @@ func Validate(m UserChange) error {
 func checkFields(m UserChange) error {
 	switch {
 	case !validName.MatchString(m.Name) || len(m.Name) > api.MaxUserName || !utf8.ValidString(m.Name):
-		return fault.New(fault.InvalidUser,
+		return errcode.New(errcode.InvalidUser,
 			"user name %.100q: must have 1 to %d bytes of printable text, and not start with @", m.Name, api.MaxUserName)
 	case m.Name == api.Everyone && (len(m.Credentials) > 0 || m.Op == UserGrant && !m.Grant.ACL):
-		return fault.New(fault.InvalidUser, "the name * means all users, and can have only ACLs")
+		return errcode.New(errcode.InvalidUser, "the name * means all users, and can have only ACLs")
 	case m.Op == UserGrant:
 		return checkGrant(m.Grant)
 	case m.Op == UserCreateToken:
@@ -160,15 +160,15 @@ func checkFields(m UserChange) error {
 	for i, c := range m.Credentials {
 		switch {
 		case !slices.Contains(scram.Mechanisms, c.Mechanism):
-			return fault.New(fault.InvalidUser, "mechanism %d: must be %d or %d", c.Mechanism, scram.SHA256, scram.SHA512)
+			return errcode.New(errcode.InvalidUser, "mechanism %d: must be %d or %d", c.Mechanism, scram.SHA256, scram.SHA512)
 		case i > 0 && c.Mechanism <= m.Credentials[i-1].Mechanism:
-			return fault.New(fault.InvalidUser, "the mechanisms of the credentials must ascend")
+			return errcode.New(errcode.InvalidUser, "the mechanisms of the credentials must ascend")
 		case c.Iterations < scram.MinIterations || c.Iterations > scram.MaxIterations:
-			return fault.New(fault.InvalidUser, "%d iterations: must be %d to %d", int32(c.Iterations), scram.MinIterations, scram.MaxIterations)
+			return errcode.New(errcode.InvalidUser, "%d iterations: must be %d to %d", int32(c.Iterations), scram.MinIterations, scram.MaxIterations)
 		case len(c.Salt) > scram.MaxSalt:
-			return fault.New(fault.InvalidUser, "salt of %d bytes: must have at most %d", len(c.Salt), scram.MaxSalt)
+			return errcode.New(errcode.InvalidUser, "salt of %d bytes: must have at most %d", len(c.Salt), scram.MaxSalt)
 		case len(c.StoredKey) != c.Mechanism.KeySize() || len(c.ServerKey) != c.Mechanism.KeySize():
-			return fault.New(fault.InvalidUser, "the keys of mechanism %d must have %d bytes", c.Mechanism, c.Mechanism.KeySize())
+			return errcode.New(errcode.InvalidUser, "the keys of mechanism %d must have %d bytes", c.Mechanism, c.Mechanism.KeySize())
 		}
 	}
 	return nil
@@ -176,19 +176,19 @@ func checkFields(m UserChange) error {
 
 func checkGrant(g api.Grant) error {
 	switch {
-	case g.Right < api.RightDescribe || g.Right > api.MaxRight:
-		return fault.New(fault.InvalidUser, "%s does not exist", g.Right)
+	case g.Permission < api.PermissionDescribe || g.Permission > api.MaxPermission:
+		return errcode.New(errcode.InvalidUser, "%s does not exist", g.Permission)
 	case !validPattern.MatchString(g.Pattern) || len(g.Pattern) > api.MaxPattern || !utf8.ValidString(g.Pattern):
-		return fault.New(fault.InvalidUser,
+		return errcode.New(errcode.InvalidUser,
 			"%.300q: must be a topic, a prefix followed by *, or either of them after %q or %q", g.Pattern, api.GroupPrefix, api.TransactionPrefix)
-	case !g.ACL && onTransactions(g) && g.Right != api.RightWrite && g.Right != api.RightDescribe:
-		return fault.New(fault.InvalidUser, "right %s on transactional ids: must be write or describe", g.Right)
+	case !g.ACL && onTransactions(g) && g.Permission != api.PermissionWrite && g.Permission != api.PermissionDescribe:
+		return errcode.New(errcode.InvalidUser, "right %s on transactional ids: must be write or describe", g.Permission)
 	case g.ACL:
 		return nil
-	case g.Right > api.RightAdmin || onCluster(g):
-		return fault.New(fault.InvalidUser, "only an ACL can allow %s on %s: use kafka-acls", g.Right, g.Pattern)
-	case onGroups(g) && g.Right == api.RightWrite:
-		return fault.New(fault.InvalidUser, "consumer groups have no right write: their members need read")
+	case g.Permission > api.PermissionAdmin || onCluster(g):
+		return errcode.New(errcode.InvalidUser, "only an ACL can allow %s on %s: use kafka-acls", g.Permission, g.Pattern)
+	case onGroups(g) && g.Permission == api.PermissionWrite:
+		return errcode.New(errcode.InvalidUser, "consumer groups have no right write: their members need read")
 	}
 	return nil
 }
@@ -199,14 +199,14 @@ func (t *Table) apply(m UserChange) error {
 	if old := t.users[m.Name]; old != nil {
 		*u = *old
 	} else if m.Op != UserAdd && m.Op != UserSetCredentials && !m.Grant.ACL {
-		return fault.New(fault.UnknownUser, "there is no user %s", m.Name)
+		return errcode.New(errcode.UnknownUser, "there is no user %s", m.Name)
 	}
 	t.users[m.Name] = u
 	switch m.Op {
 	case UserAdd:
 		same := func(a, b scram.Credential) bool { return bytes.Equal(a.StoredKey, b.StoredKey) }
 		if len(u.Credentials) > 0 && !slices.EqualFunc(u.Credentials, m.Credentials, same) {
-			return fault.New(fault.InvalidUser, "user %s exists already", m.Name)
+			return errcode.New(errcode.InvalidUser, "user %s exists already", m.Name)
 		}
 		u.Credentials = m.Credentials
 	case UserPassword:
@@ -249,7 +249,7 @@ func (u *User) grant(g api.Grant) error {
 	switch {
 	case slices.Contains(u.Grants, g):
 	case len(u.Grants) == api.MaxGrants:
-		return fault.New(fault.InvalidUser, "user %s has the maximum of %d grants: replace some with a prefix", u.Name, api.MaxGrants)
+		return errcode.New(errcode.InvalidUser, "user %s has the maximum of %d grants: replace some with a prefix", u.Name, api.MaxGrants)
 	default:
 		u.Grants = append(slices.Clip(u.Grants), g)
 	}
@@ -260,10 +260,10 @@ func (u *User) grant(g api.Grant) error {
 func (u *User) revoke(g api.Grant) error {
 	before := len(u.Grants)
 	u.Grants = slices.DeleteFunc(slices.Clone(u.Grants), func(has api.Grant) bool {
-		return has.Right == g.Right && has.Pattern == g.Pattern && !(g.ACL && has == Everything)
+		return has.Permission == g.Permission && has.Pattern == g.Pattern && !(g.ACL && has == Everything)
 	})
 	if len(u.Grants) == before && !g.ACL {
-		return fault.New(fault.UnknownUser, "user %s has no grant of %s on %.300q", u.Name, g.Right, g.Pattern)
+		return errcode.New(errcode.UnknownUser, "user %s has no grant of %s on %.300q", u.Name, g.Permission, g.Pattern)
 	}
 	return nil
 }

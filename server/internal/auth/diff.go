@@ -56,7 +56,7 @@ func (u *User) AccessBeyond(other *User) (access []string) {
 
 func describeGrant(g api.Grant) string {
 	if g.ACL {
-		return fmt.Sprintf("the ACL %s on %s", g.Right, g.Pattern)
+		return fmt.Sprintf("the ACL %s on %s", g.Permission, g.Pattern)
 	}
-	return fmt.Sprintf("the permission %s on %s", g.Right, g.Pattern)
+	return fmt.Sprintf("the permission %s on %s", g.Permission, g.Pattern)
 }

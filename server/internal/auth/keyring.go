@@ -109,7 +109,7 @@ func (k *Keyring) Reload(logger *slog.Logger) (distrust bool) {
 	}
 	if now := k.tls.Load(); now != certificates {
 		logger.Info("certificates reloaded", "expires", now.own.Leaf.NotAfter)
-		distrust = !now.authorities.Equal(certificates.authorities)
+		distrust = !now.trustedCAs.Equal(certificates.trustedCAs)
 	}
 	if now := k.secrets.Load(); now != secrets {
 		logger.Info("cluster secrets reloaded", "count", len(now.all))

@@ -10,17 +10,17 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // Faults of clients without a valid login.
 var (
-	ErrNoLogin    = fault.New(fault.Unauthenticated, "this server requires a login")
-	ErrLoginEnded = fault.New(fault.Unauthenticated, "the login has ended: the user was deleted, or has another password")
+	ErrNoAuth    = errcode.New(errcode.Unauthenticated, "this server requires a login")
+	ErrAuthEnded = errcode.New(errcode.Unauthenticated, "the login has ended: the user was deleted, or has another password")
 )
 
-// ErrReconnect replaces ErrNoLogin for an identity that is Unchecked. The protocol must close the connection.
-var ErrReconnect = fault.New(fault.Overloaded, "this node had no users when the client showed its certificate: connect again")
+// ErrReconnect replaces ErrNoAuth for an identity that is Unchecked. The protocol must close the connection.
+var ErrReconnect = errcode.New(errcode.Overloaded, "this node had no users when the client showed its certificate: connect again")
 
 // Identity is the user or key that a client has logged in as, or claims to be. The zero value is a client without a login.
 type Identity struct {
@@ -41,15 +41,15 @@ func (id *Identity) isKey() bool { return strings.HasPrefix(id.Name, "@") }
 
 func (id *Identity) hasToken() bool { return id.Token != api.TokenHash{} }
 
-// noLogin returns the fault for a client that needs a login, and has none.
-func (id *Identity) noLogin() error {
+// noAuth returns the fault for a client that needs a login, and has none.
+func (id *Identity) noAuth() error {
 	if id.Unchecked {
 		return ErrReconnect
 	}
 	if id.CertificateErr != nil {
 		return id.CertificateErr
 	}
-	return ErrNoLogin
+	return ErrNoAuth
 }
 
 // Author returns what the leader needs to tell whether a login has ended. It has nothing that helps to guess the password.
@@ -69,7 +69,7 @@ func (s *Store) Claim(ctx context.Context, name string, m scram.Mechanism) (Iden
 		return noUsers.claim(name, m), nil
 	}
 	// Clients do not retry after "no users", so the node must be sure that it has not missed the first one.
-	if s.mayHaveUsers() && !s.LoginRequired() {
+	if s.mayHaveUsers() && !s.AuthRequired() {
 		if _, err := s.Table(ctx, CatchUpWait); err != nil { // a joining node refuses without the longer wait
 			return Identity{}, err
 		}
@@ -81,8 +81,8 @@ func (s *Store) Claim(ctx context.Context, name string, m scram.Mechanism) (Iden
 	if err != nil {
 		return Identity{}, err
 	}
-	if !s.loginRequired.Load() {
-		return Identity{}, fault.New(fault.Unauthenticated, "this server has no users: connect without a login")
+	if !s.authRequired.Load() {
+		return Identity{}, errcode.New(errcode.Unauthenticated, "this server has no users: connect without a login")
 	}
 	return t.claim(name, m), nil
 }
@@ -99,18 +99,18 @@ func (s *Store) Certify(ctx context.Context, c *x509.Certificate) (Identity, err
 	byCommon := t.users[common] != nil && plainName.MatchString(common) // so that it cannot pose as another subject
 	switch {
 	case byWhole && byCommon: // otherwise, deleting its user would give the certificate the rights of the other one
-		return Identity{}, fault.New(fault.Unauthenticated, "the certificate has two users, %.200q and %s: delete one of them", whole, common)
+		return Identity{}, errcode.New(errcode.Unauthenticated, "the certificate has two users, %.200q and %s: delete one of them", whole, common)
 	case byWhole:
 		return Identity{Name: whole, Exists: true, Certified: true}, nil
 	case byCommon:
 		return Identity{Name: common, Exists: true, Certified: true}, nil
 	}
-	return Identity{}, fault.New(fault.Unauthenticated, "the certificate of %.300q belongs to no user", whole)
+	return Identity{}, errcode.New(errcode.Unauthenticated, "the certificate of %.300q belongs to no user", whole)
 }
 
-// Rights say what a client may do at one moment. The methods that begin with Check return nil, or a fault that names the
+// Authorizer say what a client may do at one moment. The methods that begin with Check return nil, or a fault that names the
 // missing right.
-type Rights struct {
+type Authorizer struct {
 	// Err is why the client has no rights at all: it needs a login, or the node cannot tell. Otherwise it is nil.
 	Err error
 
@@ -121,18 +121,18 @@ type Rights struct {
 var (
 	noUsers = new(Table)
 	// Observer has no grants, but a valid login. So it may see only the state of the server.
-	Observer = Rights{user: new(User), table: noUsers}
+	Observer = Authorizer{user: new(User), table: noUsers}
 	// All are the rights of keys, and of all clients of a cluster without users.
-	All = Rights{user: &User{User: api.User{Grants: []api.Grant{Everything}}}, table: noUsers}
+	All = Authorizer{user: &User{User: api.User{Grants: []api.Grant{Everything}}}, table: noUsers}
 )
 
-func deny(err error) Rights { return Rights{Err: err, user: Observer.user, table: noUsers} }
+func deny(err error) Authorizer { return Authorizer{Err: err, user: Observer.user, table: noUsers} }
 
 // Authorize returns the present rights of an identity. It allocates only if the users have changed.
-func (s *Store) Authorize(ctx context.Context, id *Identity) Rights {
+func (s *Store) Authorize(ctx context.Context, id *Identity) Authorizer {
 	switch {
-	case id.Name == "" && s.loginRequired.Load():
-		return deny(id.noLogin())
+	case id.Name == "" && s.authRequired.Load():
+		return deny(id.noAuth())
 	case id.isKey() && s.keys.secrets.Load().keys[id.Name] != nil:
 		return All // keys work even if the table is damaged
 	}
@@ -140,59 +140,59 @@ func (s *Store) Authorize(ctx context.Context, id *Identity) Rights {
 	switch {
 	case err != nil:
 		return deny(err)
-	case !s.loginRequired.Load() && !id.isKey():
+	case !s.authRequired.Load() && !id.isKey():
 		return All
 	case id.Name == "":
-		return deny(id.noLogin())
+		return deny(id.noAuth())
 	}
-	return t.rights(id)
+	return t.permissions(id)
 }
 
-// rights returns the rights of a user, unless its login has ended.
-func (t *Table) rights(id *Identity) Rights {
+// permissions returns the rights of a user, unless its login has ended.
+func (t *Table) permissions(id *Identity) Authorizer {
 	if id.hasToken() {
-		return t.tokenRights(id)
+		return t.tokenPermissions(id)
 	}
 	if u := t.users[id.Name]; u != nil {
 		if c := u.Credential(id.Credential.Mechanism); id.Certified || c != nil && bytes.Equal(c.StoredKey, id.Credential.StoredKey) {
-			return Rights{user: u, table: t}
+			return Authorizer{user: u, table: t}
 		}
 	}
-	return deny(ErrLoginEnded)
+	return deny(ErrAuthEnded)
 }
 
 // includes reports whether a grant includes a right. The rules for ACLs are Kafka's.
-func includes(g api.Grant, wanted api.Right) bool {
+func includes(g api.Grant, wanted api.Permission) bool {
 	switch {
-	case g.Right == wanted || g.Right == api.RightAdmin:
+	case g.Permission == wanted || g.Permission == api.PermissionAdmin:
 		return true
-	case wanted == api.RightDescribe:
-		return g.Right == api.RightRead || g.Right == api.RightWrite || g.Right == api.RightDelete || g.Right == api.RightAlter
-	case wanted == api.RightDescribeConfigs:
-		return g.Right == api.RightAlterConfigs || !g.ACL
+	case wanted == api.PermissionDescribe:
+		return g.Permission == api.PermissionRead || g.Permission == api.PermissionWrite || g.Permission == api.PermissionDelete || g.Permission == api.PermissionAlter
+	case wanted == api.PermissionDescribeConfigs:
+		return g.Permission == api.PermissionAlterConfigs || !g.ACL
 	}
 	return false
 }
 
 // has reports whether one of the client's grants, or of the ACLs for all users, fulfils a condition.
-func (r Rights) has(condition func(api.Grant) bool) bool {
+func (r Authorizer) has(condition func(api.Grant) bool) bool {
 	return slices.ContainsFunc(r.user.Grants, condition) || slices.ContainsFunc(r.table.everyone, condition)
 }
 
 // User returns the client's user with its grants and tokens, which the caller must not modify.
-func (r Rights) User() api.User { return r.user.User }
+func (r Authorizer) User() api.User { return r.user.User }
 
 // Administrator reports whether the client may manage users and nodes, and read the whole log.
-func (r Rights) Administrator() bool { return r.user.administrator() }
+func (r Authorizer) Administrator() bool { return r.user.administrator() }
 
-// May reports whether the client has a right on a topic. On reserved topics, administrators may describe and read, and an ACL or a
+// Allows reports whether the client has a right on a topic. On reserved topics, administrators may describe and read, and an ACL or a
 // grant without a wildcard can allow that on [wire.OffsetsTopic]. No client has any other right on them, or any on [wire.UsersTopic].
-func (r Rights) May(right api.Right, topic string) bool {
+func (r Authorizer) Allows(right api.Permission, topic string) bool {
 	allows := func(g api.Grant) bool { return includes(g, right) && onTopics(g) && Matches(g.Pattern, topic) }
 	if !wire.ReservedTopic(topic) {
 		return r.has(allows)
 	}
-	if topic == wire.UsersTopic || right != api.RightDescribe && right != api.RightDescribeConfigs && right != api.RightRead {
+	if topic == wire.UsersTopic || right != api.PermissionDescribe && right != api.PermissionDescribeConfigs && right != api.PermissionRead {
 		return false
 	}
 	monitors := func(g api.Grant) bool { return (g.ACL || g.Pattern == topic) && allows(g) }
@@ -200,31 +200,31 @@ func (r Rights) May(right api.Right, topic string) bool {
 }
 
 // CheckTopic is like May, but the right create on the cluster also counts for all topics.
-func (r Rights) CheckTopic(right api.Right, topic string) error {
+func (r Authorizer) CheckTopic(right api.Permission, topic string) error {
 	switch {
-	case r.May(right, topic), right == api.RightCreate && !wire.ReservedTopic(topic) && r.MayUseCluster(right):
+	case r.Allows(right, topic), right == api.PermissionCreate && !wire.ReservedTopic(topic) && r.MayUseCluster(right):
 		return nil
 	case r.Err != nil:
 		return r.Err
 	case topic == wire.UsersTopic:
-		return fault.New(fault.TopicForbidden, "only the server may use the topic %s", topic)
+		return errcode.New(errcode.TopicForbidden, "only the server may use the topic %s", topic)
 	case wire.ReservedTopic(topic) && r.Administrator():
-		return fault.New(fault.InvalidTopic, "only the server may change %s", topic)
+		return errcode.New(errcode.InvalidTopic, "only the server may change %s", topic)
 	}
-	return fault.New(fault.TopicForbidden, "user %s lacks the right %s on topic %.250q", r.user.Name, remedy(right), topic)
+	return errcode.New(errcode.TopicForbidden, "user %s lacks the right %s on topic %.250q", r.user.Name, remedy(right), topic)
 }
 
 // MayCreateSomeTopic reports whether the client may create topics, at least with certain names.
-func (r Rights) MayCreateSomeTopic() bool {
-	return r.MayUseCluster(api.RightCreate) || r.has(func(g api.Grant) bool { return includes(g, api.RightCreate) && onTopics(g) })
+func (r Authorizer) MayCreateSomeTopic() bool {
+	return r.MayUseCluster(api.PermissionCreate) || r.has(func(g api.Grant) bool { return includes(g, api.PermissionCreate) && onTopics(g) })
 }
 
 // remedy names a right, and the grant that includes it if only an ACL can allow it alone.
-func remedy(right api.Right) string {
+func remedy(right api.Permission) string {
 	switch {
-	case right == api.RightDescribeConfigs:
+	case right == api.PermissionDescribeConfigs:
 		return "describe (or an ACL for describe-configs)"
-	case right > api.RightAdmin:
+	case right > api.PermissionAdmin:
 		return "admin (or an ACL for " + right.String() + ")"
 	}
 	return right.String()
@@ -232,36 +232,36 @@ func remedy(right api.Right) string {
 
 // MayUseGroup reports whether the client has a right on a consumer group. Grants on topics also count for all groups that no grant of
 // read or admin has reserved, and read includes delete. Neither holds for ACLs.
-func (r Rights) MayUseGroup(right api.Right, group string) bool {
+func (r Authorizer) MayUseGroup(right api.Permission, group string) bool {
 	if r.Administrator() {
 		return true
 	}
 	name := api.GroupPrefix + group
 	free := !slices.ContainsFunc(r.table.reserved, func(pattern string) bool { return Matches(pattern, name) })
 	return r.has(func(g api.Grant) bool {
-		included := includes(g, right) || !g.ACL && g.Right == api.RightRead && right == api.RightDelete
+		included := includes(g, right) || !g.ACL && g.Permission == api.PermissionRead && right == api.PermissionDelete
 		return included && (onGroups(g) && Matches(g.Pattern, name) || !g.ACL && onTopics(g) && free)
 	})
 }
 
 // HasGroupACL reports whether an ACL gives the client a right on a group.
-func (r Rights) HasGroupACL(right api.Right, group string) bool {
+func (r Authorizer) HasGroupACL(right api.Permission, group string) bool {
 	return r.has(func(g api.Grant) bool {
 		return g.ACL && includes(g, right) && onGroups(g) && Matches(g.Pattern, api.GroupPrefix+group)
 	})
 }
 
 // CheckGroup is like MayUseGroup.
-func (r Rights) CheckGroup(right api.Right, group string) error {
+func (r Authorizer) CheckGroup(right api.Permission, group string) error {
 	if r.Err != nil || r.MayUseGroup(right, group) {
 		return r.Err
 	}
-	return fault.New(fault.GroupForbidden, "user %s lacks the right %s on group %.250q", r.user.Name, right, group)
+	return errcode.New(errcode.GroupForbidden, "user %s lacks the right %s on group %.250q", r.user.Name, right, group)
 }
 
 // MayUseTransactionalID reports whether the client has a right on a transactional id. Grants on topics do not count, because a
 // producer that uses an id fences the id's previous producer.
-func (r Rights) MayUseTransactionalID(right api.Right, id string) bool {
+func (r Authorizer) MayUseTransactionalID(right api.Permission, id string) bool {
 	return r.Administrator() || r.has(func(g api.Grant) bool {
 		pattern, ok := strings.CutPrefix(g.Pattern, api.TransactionPrefix)
 		return ok && includes(g, right) && Matches(pattern, id)
@@ -269,62 +269,62 @@ func (r Rights) MayUseTransactionalID(right api.Right, id string) bool {
 }
 
 // CheckTransactionalID is like MayUseTransactionalID.
-func (r Rights) CheckTransactionalID(right api.Right, id string) error {
+func (r Authorizer) CheckTransactionalID(right api.Permission, id string) error {
 	if r.Err != nil || r.MayUseTransactionalID(right, id) {
 		return r.Err
 	}
-	return fault.New(fault.TransactionalIDForbidden, "user %s lacks the right %s on %.250q", r.user.Name, right, api.TransactionPrefix+id)
+	return errcode.New(errcode.TransactionalIDForbidden, "user %s lacks the right %s on %.250q", r.user.Name, right, api.TransactionPrefix+id)
 }
 
 // CheckAdministrator is like Administrator.
-func (r Rights) CheckAdministrator() error {
+func (r Authorizer) CheckAdministrator() error {
 	if r.Err != nil || r.Administrator() {
 		return r.Err
 	}
-	return fault.New(fault.ClusterForbidden, "user %s lacks the right admin on *", r.user.Name)
+	return errcode.New(errcode.ClusterForbidden, "user %s lacks the right admin on *", r.user.Name)
 }
 
 // MayUseCluster reports whether the client has a right on the cluster.
-func (r Rights) MayUseCluster(right api.Right) bool {
+func (r Authorizer) MayUseCluster(right api.Permission) bool {
 	return r.Administrator() || r.has(func(g api.Grant) bool { return onCluster(g) && includes(g, right) })
 }
 
 // CheckCluster is like MayUseCluster.
-func (r Rights) CheckCluster(right api.Right) error {
+func (r Authorizer) CheckCluster(right api.Permission) error {
 	if r.Err != nil || r.MayUseCluster(right) {
 		return r.Err
 	}
-	return fault.New(fault.ClusterForbidden, "user %s lacks the right admin on *, or an ACL for %s on the cluster", r.user.Name, right)
+	return errcode.New(errcode.ClusterForbidden, "user %s lacks the right admin on *, or an ACL for %s on the cluster", r.user.Name, right)
 }
 
 // CheckWriter checks that the client may append to some topic, or has the right idempotent-write.
-func (r Rights) CheckWriter() error {
-	writes := func(g api.Grant) bool { return includes(g, api.RightWrite) && onTopics(g) }
-	if r.Err != nil || r.has(writes) || r.MayUseCluster(api.RightIdempotentWrite) {
+func (r Authorizer) CheckWriter() error {
+	writes := func(g api.Grant) bool { return includes(g, api.PermissionWrite) && onTopics(g) }
+	if r.Err != nil || r.has(writes) || r.MayUseCluster(api.PermissionIdempotentWrite) {
 		return r.Err
 	}
-	return fault.New(fault.ClusterForbidden, "user %s has the right write on no topic", r.user.Name)
+	return errcode.New(errcode.ClusterForbidden, "user %s has the right write on no topic", r.user.Name)
 }
 
 // CheckChange checks that a client with this identity may ask for a change of a user. A certificate does not allow setting
 // a password or creating a token, which would outlast it. A token allows no change, for the same reason.
-func (r Rights) CheckChange(m UserChange, id *Identity) error {
+func (r Authorizer) CheckChange(m UserChange, id *Identity) error {
 	switch own := m.Name == id.Name; {
 	case r.Err != nil:
 		return r.Err
 	case id.Name == "":
-		return fault.New(fault.Unauthenticated,
+		return errcode.New(errcode.Unauthenticated,
 			"there are no users yet: add the first one on a server's machine, with --key-file <data_dir>/%s", AdminKeyFile)
 	case id.hasToken():
-		return fault.New(fault.ClusterForbidden, "a login by token cannot change users or tokens: log in with a password")
+		return errcode.New(errcode.ClusterForbidden, "a login by token cannot change users or tokens: log in with a password")
 	case own && m.Op == UserRevokeToken, own && !id.Certified && (m.Op == UserPassword || m.Op == UserCreateToken):
 		return nil
 	case own && m.Op == UserCreateToken && !r.Administrator():
-		return fault.New(fault.ClusterForbidden, "a login by certificate cannot create a token: log in with a password, or ask an administrator")
+		return errcode.New(errcode.ClusterForbidden, "a login by certificate cannot create a token: log in with a password, or ask an administrator")
 	case m.Op == UserCreateToken || m.Op == UserRevokeToken:
 		return r.CheckAdministrator()
 	case m.Op == UserSetCredentials || m.Op == UserDeleteCredential || m.Grant.ACL:
-		return r.CheckCluster(api.RightAlter)
+		return r.CheckCluster(api.PermissionAlter)
 	}
 	return r.CheckAdministrator()
 }

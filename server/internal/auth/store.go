@@ -18,16 +18,16 @@ import (
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/statelog"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/vfs"
 )
 
 const (
-	// LoginRequiredFile is a file in the data directory. If it exists, clients must log in, even if the log shows no users.
+	// AuthRequiredFile is a file in the data directory. If it exists, clients must log in, even if the log shows no users.
 	// The server writes it when it sees users. It has their version as a decimal number, or is empty.
-	LoginRequiredFile = "login-required"
+	AuthRequiredFile = "login-required"
 	// CatchUpWait is how long a request waits for a node that may not have the newest users. It is short, because each request to a
 	// joining node waits this long, even one for its status. On a slow link, the node catches up in the background.
 	CatchUpWait = 200 * time.Millisecond
@@ -36,9 +36,9 @@ const (
 )
 
 var (
-	errUsersUnknown = fault.New(fault.Overloaded, "this node has not caught up with its cluster, so it cannot check rights: retry, or try another node")
-	errUnreadable   = fault.New(fault.Overloaded, "this node cannot read its users: try another node, or log in with a key")
-	errNoSecret     = fault.New(fault.InvalidUser, "a cluster with users needs a secret of at least %d characters, or any host could connect as a node: "+
+	errUsersUnknown = errcode.New(errcode.Overloaded, "this node has not caught up with its cluster, so it cannot check rights: retry, or try another node")
+	errUnreadable   = errcode.New(errcode.Overloaded, "this node cannot read its users: try another node, or log in with a key")
+	errNoSecret     = errcode.New(errcode.InvalidUser, "a cluster with users needs a secret of at least %d characters, or any host could connect as a node: "+
 		"restart all nodes with --cluster-secret-file", minSecret)
 )
 
@@ -52,12 +52,12 @@ type Store struct {
 	follower  *statelog.Follower
 	passwords *passwordCache
 
-	loginRequired atomic.Bool   // is never reset
-	remembered    atomic.Uint64 // the version in LoginRequiredFile
-	loaded        atomic.Pointer[Table]
-	// needsBarrier is set from the start of a joining node until its first successful barrier. The node's role does not show when
+	authRequired atomic.Bool   // is never reset
+	remembered   atomic.Uint64 // the version in AuthRequiredFile
+	loaded       atomic.Pointer[Table]
+	// needsReadIndex is set from the start of a joining node until its first successful barrier. The node's role does not show when
 	// it has the users, because it can become a voter before the entries that it has copied are readable.
-	needsBarrier atomic.Bool
+	needsReadIndex atomic.Bool
 
 	loading sync.Mutex
 	encoded []byte // the last record that the follower has applied, until it is parsed; loading guards it
@@ -66,46 +66,46 @@ type Store struct {
 // NewStore returns the store of a node with its data directory. It must be called before the node accepts connections from other nodes.
 func NewStore(node *replication.Node, dir string, keys *Keyring, logger *slog.Logger) *Store {
 	s := &Store{keys: keys, dir: dir, logger: logger, node: node, passwords: newPasswordCache()}
-	s.needsBarrier.Store(s.joining(context.Background()))
+	s.needsReadIndex.Store(s.joining(context.Background()))
 	s.follower = statelog.NewFollower(node, wire.UsersTopic, func(r *storage.Record) error {
 		s.encoded = append(s.encoded[:0], r.Value...)
 		return nil
 	})
-	if b, err := os.ReadFile(filepath.Join(dir, LoginRequiredFile)); !errors.Is(err, fs.ErrNotExist) {
+	if b, err := os.ReadFile(filepath.Join(dir, AuthRequiredFile)); !errors.Is(err, fs.ErrNotExist) {
 		version, _ := strconv.ParseUint(strings.TrimSpace(string(b)), 10, 64) // the file may be empty
 		s.remembered.Store(max(version, 1))
-		s.loginRequired.Store(true)
+		s.authRequired.Store(true)
 	}
 	return s
 }
 
-// LoginRequired reports whether the node has seen users. It does not wait for the node to catch up.
-func (s *Store) LoginRequired() bool {
-	if !s.loginRequired.Load() {
-		_, _ = s.version() // sets loginRequired
+// AuthRequired reports whether the node has seen users. It does not wait for the node to catch up.
+func (s *Store) AuthRequired() bool {
+	if !s.authRequired.Load() {
+		_, _ = s.version() // sets authRequired
 	}
-	return s.loginRequired.Load()
+	return s.authRequired.Load()
 }
 
-// RequireLogin makes clients log in, even if the log shows no users.
-func (s *Store) RequireLogin() { s.loginRequired.Store(true) }
+// RequireAuth makes clients log in, even if the log shows no users.
+func (s *Store) RequireAuth() { s.authRequired.Store(true) }
 
 // Open reports whether the node knows that its cluster has no users.
-func (s *Store) Open() bool { return s.loaded.Load() != nil && !s.loginRequired.Load() }
+func (s *Store) Open() bool { return s.loaded.Load() != nil && !s.authRequired.Load() }
 
 // CheckSecret returns a fault if other nodes cannot be trusted with the log, because they have proved no strong secret.
 func (s *Store) CheckSecret() error {
-	if s.loginRequired.Load() {
+	if s.authRequired.Load() {
 		return s.keys.CheckStrong()
 	}
 	return nil
 }
 
-// Table returns the newest users in this node's log. If the node has not caught up since it began to join, or LoginRequiredFile
+// Table returns the newest users in this node's log. If the node has not caught up since it began to join, or AuthRequiredFile
 // names a newer version, it first waits up to patience for a barrier. The error is a fault.
 func (s *Store) Table(ctx context.Context, patience time.Duration) (*Table, error) {
 	// This comes first, because the node may have loaded an empty table before it got the cluster's secret.
-	if s.needsBarrier.Load() && s.mayHaveUsers() {
+	if s.needsReadIndex.Load() && s.mayHaveUsers() {
 		if err := s.catchUp(ctx, patience); err != nil {
 			return nil, err
 		}
@@ -131,10 +131,10 @@ func (s *Store) Table(ctx context.Context, patience time.Duration) (*Table, erro
 func (s *Store) catchUp(ctx context.Context, patience time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	if _, err := s.node.Barrier(ctx); err != nil {
+	if _, err := s.node.ReadIndex(ctx); err != nil {
 		return errUsersUnknown
 	}
-	s.needsBarrier.Store(false)
+	s.needsReadIndex.Store(false)
 	return nil
 }
 
@@ -150,8 +150,8 @@ func (s *Store) version() (uint64, error) {
 		return 0, errUsersUnknown
 	}
 	version, err := s.follower.Version()
-	if version > 0 && !s.loginRequired.Load() {
-		s.loginRequired.Store(true)
+	if version > 0 && !s.authRequired.Load() {
+		s.authRequired.Store(true)
 	}
 	if err != nil {
 		return 0, errUsersUnknown
@@ -160,7 +160,7 @@ func (s *Store) version() (uint64, error) {
 }
 
 // mayHaveUsers reports whether the cluster may have users that this node has not seen.
-func (s *Store) mayHaveUsers() bool { return s.loginRequired.Load() || s.keys.anyStrong() }
+func (s *Store) mayHaveUsers() bool { return s.authRequired.Load() || s.keys.anyStrong() }
 
 // joining reports whether the node may be reading the cluster's log from its beginning.
 func (s *Store) joining(ctx context.Context) bool {
@@ -190,7 +190,7 @@ func (s *Store) load() (*Table, error) {
 	}
 	s.encoded, t.version = nil, version
 	if version > 0 {
-		s.loginRequired.Store(true)
+		s.authRequired.Store(true)
 	}
 	if s.remembered.Swap(version) != version {
 		if err := s.remember(version); err != nil {
@@ -202,12 +202,12 @@ func (s *Store) load() (*Table, error) {
 	return t, nil
 }
 
-// remember writes LoginRequiredFile, and closes the data directory to the other users of the machine.
+// remember writes AuthRequiredFile, and closes the data directory to the other users of the machine.
 func (s *Store) remember(version uint64) error {
 	if info, err := os.Stat(s.dir); err == nil {
 		_ = os.Chmod(s.dir, info.Mode()&^0o007) // a mounted volume may have another owner
 	}
-	f, err := os.Create(filepath.Join(s.dir, LoginRequiredFile))
+	f, err := os.Create(filepath.Join(s.dir, AuthRequiredFile))
 	if err != nil {
 		return err
 	}

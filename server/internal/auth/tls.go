@@ -10,7 +10,7 @@ import (
 	"os"
 	"slices"
 
-	"github.com/zue-log/zue/internal/authority"
+	"github.com/zue-log/zue/internal/pki"
 	"github.com/zue-log/zue/net/transport"
 )
 
@@ -33,11 +33,11 @@ type TLSOptions struct {
 
 // certificates is one version of the files of TLSOptions.
 type certificates struct {
-	files       [4]string // their contents
-	own         tls.Certificate
-	authorities *x509.CertPool
-	accepting   *tls.Config
-	watched     []watchedCertificate
+	files      [4]string // their contents
+	own        tls.Certificate
+	trustedCAs *x509.CertPool
+	accepting  *tls.Config
+	watched    []watchedCertificate
 }
 
 func (k *Keyring) loadCertificates() (err error) {
@@ -45,7 +45,7 @@ func (k *Keyring) loadCertificates() (err error) {
 	if *o == (TLSOptions{}) {
 		return nil
 	}
-	c := &certificates{authorities: x509.NewCertPool()}
+	c := &certificates{trustedCAs: x509.NewCertPool()}
 	for i, path := range []string{o.CertFile, o.KeyFile, o.CAFile, o.ClientCAFile} {
 		b, err := os.ReadFile(path)
 		if err != nil && path != "" {
@@ -60,7 +60,7 @@ func (k *Keyring) loadCertificates() (err error) {
 		return fmt.Errorf("certificate %q with key %q: %w", o.CertFile, o.KeyFile, err)
 	}
 	if o.CAFile != "" {
-		if !c.authorities.AppendCertsFromPEM([]byte(c.files[2])) {
+		if !c.trustedCAs.AppendCertsFromPEM([]byte(c.files[2])) {
 			return fmt.Errorf("%s has no certificate in PEM format", o.CAFile)
 		}
 		if err := c.checkOwn(); err != nil {
@@ -92,7 +92,7 @@ func (k *Keyring) loadCertificates() (err error) {
 
 // checkOwn checks the server's certificate as other nodes do, except for its host names.
 func (c *certificates) checkOwn() error {
-	o := x509.VerifyOptions{Roots: c.authorities, Intermediates: x509.NewCertPool()}
+	o := x509.VerifyOptions{Roots: c.trustedCAs, Intermediates: x509.NewCertPool()}
 	o.Intermediates.AppendCertsFromPEM([]byte(c.files[0]))
 	for _, usage := range []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth} {
 		o.KeyUsages = []x509.ExtKeyUsage{usage}
@@ -104,7 +104,7 @@ func (c *certificates) checkOwn() error {
 }
 
 func checkNode(chain []*x509.Certificate) error {
-	if len(chain) == 0 || !authority.IsNode(chain[0]) {
+	if len(chain) == 0 || !pki.IsNode(chain[0]) {
 		return errors.New("a node needs a certificate with the alternative name URI:zue:node")
 	}
 	return nil
@@ -114,7 +114,7 @@ func checkNode(chain []*x509.Certificate) error {
 func (c *certificates) betweenNodes(host string) *tls.Config {
 	return &tls.Config{
 		Certificates: []tls.Certificate{c.own}, NextProtos: []string{nodeProtocol}, MinVersion: tls.VersionTLS13,
-		ServerName: host, RootCAs: c.authorities, ClientCAs: c.authorities, ClientAuth: tls.RequireAndVerifyClientCert,
+		ServerName: host, RootCAs: c.trustedCAs, ClientCAs: c.trustedCAs, ClientAuth: tls.RequireAndVerifyClientCert,
 		VerifyConnection:       func(s tls.ConnectionState) error { return checkNode(s.PeerCertificates) },
 		SessionTicketsDisabled: true, DynamicRecordSizingDisabled: true,
 	}
@@ -173,7 +173,7 @@ func CheckNode(conn net.Conn) error {
 // UserCertificate returns the verified certificate that a client has shown, or nil. A node's certificate is no user's.
 func UserCertificate(conn net.Conn) *x509.Certificate {
 	if secure, ok := conn.(*transport.TLSConn); ok {
-		if chains := secure.ConnectionState().VerifiedChains; len(chains) > 0 && !authority.IsNode(chains[0][0]) {
+		if chains := secure.ConnectionState().VerifiedChains; len(chains) > 0 && !pki.IsNode(chains[0][0]) {
 			return chains[0][0]
 		}
 	}

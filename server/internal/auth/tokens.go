@@ -10,16 +10,16 @@ import (
 	"unicode/utf8"
 
 	"github.com/zue-log/zue/net/api"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // maxTokenBytes is the size of a table up to which users create their own tokens. The rest is reserved for administrators.
 const maxTokenBytes = MaxBytes / 4 * 3
 
 var (
-	errTokenUnknown = fault.New(fault.Unauthenticated, "login failed: the token is unknown, or was revoked")
-	errTokenRevoked = fault.New(fault.Unauthenticated, "the login has ended: the token was revoked, or its user was deleted")
-	errTokenExpired = fault.New(fault.Unauthenticated, "the token has expired: create a new one")
+	errTokenUnknown = errcode.New(errcode.Unauthenticated, "login failed: the token is unknown, or was revoked")
+	errTokenRevoked = errcode.New(errcode.Unauthenticated, "the login has ended: the token was revoked, or its user was deleted")
+	errTokenExpired = errcode.New(errcode.Unauthenticated, "the token has expired: create a new one")
 
 	validLabel = regexp.MustCompile(`^\PC*$`)
 )
@@ -52,8 +52,8 @@ func (t *Table) identifyToken(hash api.TokenHash) (Identity, error) {
 	return Identity{Name: token.user.Name, Exists: true, Token: hash}, nil
 }
 
-// tokenRights returns the rights of a login by token, unless it has ended.
-func (t *Table) tokenRights(id *Identity) Rights {
+// tokenPermissions returns the rights of a login by token, unless it has ended.
+func (t *Table) tokenPermissions(id *Identity) Authorizer {
 	token, ok := t.tokens[id.Token]
 	switch {
 	case !ok || token.user.Name != id.Name: // another user may have added the hash of a revoked token
@@ -61,18 +61,18 @@ func (t *Table) tokenRights(id *Identity) Rights {
 	case token.Expired(time.Now()):
 		return deny(errTokenExpired)
 	}
-	return Rights{user: token.user, table: t}
+	return Authorizer{user: token.user, table: t}
 }
 
 func checkToken(m UserChange) error {
 	switch label := m.Token.Label; {
 	case m.Name == api.Everyone:
-		return fault.New(fault.InvalidUser, "the name * means all users, and cannot have tokens")
+		return errcode.New(errcode.InvalidUser, "the name * means all users, and cannot have tokens")
 	case len(label) > api.MaxTokenLabel || !utf8.ValidString(label) || !validLabel.MatchString(label):
-		return fault.New(fault.InvalidUser, "label %.100q: must have at most %d bytes of printable text", label, api.MaxTokenLabel)
+		return errcode.New(errcode.InvalidUser, "label %.100q: must have at most %d bytes of printable text", label, api.MaxTokenLabel)
 	}
 	if _, err := json.Marshal(m.Token); err != nil {
-		return fault.New(fault.InvalidUser, "the times of a token must be in the years 0 to 9999")
+		return errcode.New(errcode.InvalidUser, "the times of a token must be in the years 0 to 9999")
 	}
 	return nil
 }
@@ -90,10 +90,10 @@ func (t *Table) createToken(m UserChange, now time.Time) error {
 		if u.Name == m.Name && u.hashes[i] == m.TokenHash && old.Label == m.Token.Label && sameExpiry {
 			return nil
 		}
-		return fault.New(fault.InvalidUser, "a token with the id %s exists already: generate another one", id)
+		return errcode.New(errcode.InvalidUser, "a token with the id %s exists already: generate another one", id)
 	}
 	if m.Token.Expired(now) {
-		return fault.New(fault.InvalidUser, "expiry %s: must be after %s, the time on the leader",
+		return errcode.New(errcode.InvalidUser, "expiry %s: must be after %s, the time on the leader",
 			m.Token.Expires.UTC().Format(time.RFC3339), now.UTC().Format(time.RFC3339))
 	}
 	if old := t.users[m.Name]; old != nil && len(old.Tokens) == api.MaxTokens {
@@ -112,7 +112,7 @@ func (u *User) findToken(id string) int {
 
 func (u *User) addToken(token api.Token, hash api.TokenHash) error {
 	if len(u.Tokens) == api.MaxTokens {
-		return fault.New(fault.InvalidUser, "user %s has the maximum of %d tokens: revoke some", u.Name, api.MaxTokens)
+		return errcode.New(errcode.InvalidUser, "user %s has the maximum of %d tokens: revoke some", u.Name, api.MaxTokens)
 	}
 	token.ID = hash.ID()
 	u.Tokens, u.hashes = append(slices.Clip(u.Tokens), token), append(slices.Clip(u.hashes), hash)
@@ -121,7 +121,7 @@ func (u *User) addToken(token api.Token, hash api.TokenHash) error {
 
 func (u *User) revokeToken(id string) error {
 	if u.findToken(id) < 0 {
-		return fault.New(fault.UnknownUser, "user %s has no token with the id %q", u.Name, id)
+		return errcode.New(errcode.UnknownUser, "user %s has no token with the id %q", u.Name, id)
 	}
 	u.deleteTokens(func(token api.Token) bool { return token.ID == id })
 	return nil

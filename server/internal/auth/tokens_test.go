@@ -12,7 +12,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 func createToken(name, text string) UserChange {
@@ -57,12 +57,12 @@ func TestTokenHasPresentRightsUntilItExpires(t *testing.T) {
 		require.Equal(t, []api.Token{{ID: create.TokenHash.ID(), Label: "ci", Created: time.UnixMilli(now).UTC(), Expires: create.Token.Expires}}, table.users["a"].Tokens)
 
 		id := byToken(t, table, "t")
-		require.False(t, table.rights(&id).May(api.RightRead, "x"))
-		table = changed(t, table, grant("a", api.RightRead, "x"))
-		require.True(t, table.rights(&id).May(api.RightRead, "x"))
+		require.False(t, table.permissions(&id).Allows(api.PermissionRead, "x"))
+		table = changed(t, table, grant("a", api.PermissionRead, "x"))
+		require.True(t, table.permissions(&id).Allows(api.PermissionRead, "x"))
 
 		time.Sleep(time.Second)
-		require.Equal(t, errTokenExpired, table.rights(&id).Err)
+		require.Equal(t, errTokenExpired, table.permissions(&id).Err)
 		_, err := table.identifyToken(id.Token)
 		require.Equal(t, errTokenExpired, err)
 	})
@@ -72,7 +72,7 @@ func TestEndOfToken(t *testing.T) {
 	type changes = []UserChange
 	second := UserChange{Op: UserSetCredentials, Name: "a", Credentials: []scram.Credential{credential(scram.SHA512)}}
 	deleteFirst := UserChange{Op: UserDeleteCredential, Name: "a", Mechanism: scram.SHA256}
-	read := acl("a", api.RightRead, "x")
+	read := acl("a", api.PermissionRead, "x")
 	for name, c := range map[string]struct {
 		before, after changes
 		want          error
@@ -93,13 +93,13 @@ func TestEndOfToken(t *testing.T) {
 		require.NoError(t, err, name)
 		next, err := Parse(b)
 		require.NoError(t, err, name)
-		require.Equal(t, c.want, next.rights(&id).Err, name)
-		require.NoError(t, table.rights(&id).Err, "%s: the old table has changed", name)
+		require.Equal(t, c.want, next.permissions(&id).Err, name)
+		require.NoError(t, table.permissions(&id).Err, "%s: the old table has changed", name)
 	}
 }
 
 func TestRightsOnTokens(t *testing.T) {
-	table := changed(t, &Table{}, add("root"), add("a"), add("b"), acl("b", api.RightAlter, "cluster:kafka-cluster"),
+	table := changed(t, &Table{}, add("root"), add("a"), add("b"), acl("b", api.PermissionAlter, "cluster:kafka-cluster"),
 		createToken("a", "of a"), createToken("root", "of root"))
 	for name, c := range map[string]struct {
 		by             Identity
@@ -118,15 +118,15 @@ func TestRightsOnTokens(t *testing.T) {
 		require.Equal(t, c.revoke, tryChange(table, c.by, revokeToken("a", "of a")) == nil, name)
 	}
 	require.NoError(t, tryChange(table, Identity{Name: "root", Certified: true}, createToken("root", "new")))
-	require.ErrorIs(t, tryChange(table, table.claim("a", 0), revokeToken("a", "of root")), fault.UnknownUser)
+	require.ErrorIs(t, tryChange(table, table.claim("a", 0), revokeToken("a", "of root")), errcode.UnknownUser)
 	password := UserChange{Op: UserPassword, Name: "root", Credentials: add("").Credentials}
-	for _, m := range []UserChange{add("c"), password, grant("a", api.RightRead, "x"), acl("a", api.RightRead, "x")} {
-		require.ErrorIs(t, tryChange(table, byToken(t, table, "of root"), m), fault.ClusterForbidden)
+	for _, m := range []UserChange{add("c"), password, grant("a", api.PermissionRead, "x"), acl("a", api.PermissionRead, "x")} {
+		require.ErrorIs(t, tryChange(table, byToken(t, table, "of root"), m), errcode.ClusterForbidden)
 	}
 }
 
 func TestInvalidTokens(t *testing.T) {
-	table := changed(t, &Table{}, add("root"), add("a"), acl("*", api.RightRead, "x"), createToken("a", "t"))
+	table := changed(t, &Table{}, add("root"), add("a"), acl("*", api.PermissionRead, "x"), createToken("a", "t"))
 	sameID, fresh := createToken("a", "t"), createToken("a", "new")
 	sameID.TokenHash[31]++
 	for _, m := range []UserChange{
@@ -134,9 +134,9 @@ func TestInvalidTokens(t *testing.T) {
 		withDetails(fresh, "a\n", 0), withDetails(fresh, "\xff", 0), withDetails(fresh, strings.Repeat("x", api.MaxTokenLabel+1), 0),
 		withDetails(fresh, "", 1), withDetails(fresh, "", -1), withDetails(fresh, "", 1<<60),
 	} {
-		require.ErrorIs(t, tryChange(table, byKey, m), fault.InvalidUser, "%+v", m)
+		require.ErrorIs(t, tryChange(table, byKey, m), errcode.InvalidUser, "%+v", m)
 	}
-	require.ErrorIs(t, tryChange(table, byKey, createToken("unknown", "new")), fault.UnknownUser)
+	require.ErrorIs(t, tryChange(table, byKey, createToken("unknown", "new")), errcode.UnknownUser)
 }
 
 func TestLimitOfTokensPerUser(t *testing.T) {
@@ -155,7 +155,7 @@ func TestLimitOfTokensPerUser(t *testing.T) {
 func TestTokensLeaveRoomForAdministrators(t *testing.T) {
 	table := changed(t, &Table{}, add("root"), add("a"), createToken("a", "t"))
 	for i := range maxTokenBytes / 500 {
-		require.NoError(t, table.apply(acl(fmt.Sprintf("%0250d", i), api.RightRead, strings.Repeat("x", 200))))
+		require.NoError(t, table.apply(acl(fmt.Sprintf("%0250d", i), api.PermissionRead, strings.Repeat("x", 200))))
 	}
 	a := table.claim("a", 0)
 	require.ErrorContains(t, tryChange(table, a, createToken("a", "new")), "more than 1572864 bytes")

@@ -1,5 +1,5 @@
 // Package auth decides who a client is and what it may do. A [Keyring] has the server's certificate, secrets and keys. A [Store]
-// follows the [Table] of users, with their credentials, grants and tokens, and returns the [Rights] of an [Identity]. Tables and
+// follows the [Table] of users, with their credentials, grants and tokens, and returns the [Authorizer] of an [Identity]. Tables and
 // users never change, so they are safe for concurrent use.
 //
 // A table is stored as the value of one record, which is the JSON of a [storedTable]. TestGolden has an example.
@@ -27,7 +27,7 @@ import (
 const (
 	// MaxBytes bounds an encoded table, because each change appends all of it.
 	MaxBytes = 2 << 20
-	version  = 3
+	version  = 4
 )
 
 // User is a user with its credentials, sorted by their mechanisms. The zero value has no grants.
@@ -49,7 +49,7 @@ func (u *User) Credential(m scram.Mechanism) *scram.Credential {
 }
 
 // Everything is the grant that makes an administrator.
-var Everything = api.Grant{Right: api.RightAdmin, Pattern: "*"}
+var Everything = api.Grant{Permission: api.PermissionAdmin, Pattern: "*"}
 
 func (u *User) administrator() bool { return slices.Contains(u.Grants, Everything) }
 
@@ -187,7 +187,7 @@ func (t *Table) index() {
 			t.everyone = u.Grants
 		}
 		for _, g := range u.Grants {
-			if onGroups(g) && includes(g, api.RightRead) {
+			if onGroups(g) && includes(g, api.PermissionRead) {
 				t.reserved = append(t.reserved, g.Pattern)
 			}
 		}

@@ -10,7 +10,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 func add(name string) UserChange {
@@ -24,7 +24,7 @@ func credential(m scram.Mechanism) scram.Credential {
 
 var byKey = Identity{Name: "@key"}
 
-func acl(name string, right api.Right, pattern string) UserChange {
+func acl(name string, right api.Permission, pattern string) UserChange {
 	m := grant(name, right, pattern)
 	m.Grant.ACL = true
 	return m
@@ -35,8 +35,8 @@ func revoke(m UserChange) UserChange {
 	return m
 }
 
-func grant(name string, right api.Right, pattern string) UserChange {
-	return UserChange{Op: UserGrant, Name: name, Grant: api.Grant{Right: right, Pattern: pattern}}
+func grant(name string, right api.Permission, pattern string) UserChange {
+	return UserChange{Op: UserGrant, Name: name, Grant: api.Grant{Permission: right, Pattern: pattern}}
 }
 
 func changed(t testing.TB, table *Table, changes ...UserChange) *Table {
@@ -50,65 +50,65 @@ func changed(t testing.TB, table *Table, changes ...UserChange) *Table {
 }
 
 func TestGolden(t *testing.T) {
-	table := changed(t, &Table{}, add("al"), acl("*", api.RightCreate, "a"))
+	table := changed(t, &Table{}, add("al"), acl("*", api.PermissionCreate, "a"))
 	table.seed = [32]byte{7}
 	token := withDetails(createToken("al", "zue_example"), "ci", 2000)
 	token.Token.Created = time.UnixMilli(1000).UTC()
 	require.NoError(t, table.apply(token))
 	key := strings.Repeat("A", 43) + "="
-	want := `{"version":3,"seed":"Bw` + key[2:] + `","users":[{"name":"*","grants":[{"right":"create","on":"a","acl":true}]},` +
+	want := `{"version":4,"seed":"Bw` + key[2:] + `","users":[{"name":"*","grants":[{"permission":"create","on":"a","acl":true}]},` +
 		`{"name":"al","credentials":[{"mechanism":1,"iterations":8192,"salt":"CQ==","stored_key":"` + key + `","server_key":"` + key + `"}],` +
-		`"grants":[{"right":"admin","on":"*","acl":false}],"tokens":[{"hash":"4d7563d3b599b2ff59afea22931137f33d5f82e25d62a7f7b4b15b7d6af624e7",` +
+		`"grants":[{"permission":"admin","on":"*","acl":false}],"tokens":[{"hash":"4d7563d3b599b2ff59afea22931137f33d5f82e25d62a7f7b4b15b7d6af624e7",` +
 		`"label":"ci","created":"1970-01-01T00:00:01Z","expires":"1970-01-01T00:00:02Z"}]}]}`
 	require.Equal(t, want, string(table.encode()))
 }
 
 func TestRights(t *testing.T) {
 	table := changed(t, &Table{}, add("root"), add("a"), add("b"), add("none"),
-		grant("a", api.RightRead, "*"), grant("b", api.RightAdmin, "g*"), grant("b", api.RightWrite, "x"), grant("a", api.RightRead, "group:a-*"))
-	rights := func(user string) Rights { return Rights{user: table.users[user], table: table} }
-	a, b := rights("a"), rights("b")
-	require.True(t, b.May(api.RightRead, "g") && b.May(api.RightDescribe, "x"))
-	require.False(t, b.Administrator() || b.May(api.RightRead, "x") || b.May(api.RightWrite, "xy"))
-	require.ErrorIs(t, a.CheckWriter(), fault.ClusterForbidden)
-	require.False(t, a.May(api.RightRead, wire.OffsetsTopic) || All.May(api.RightRead, wire.UsersTopic))
+		grant("a", api.PermissionRead, "*"), grant("b", api.PermissionAdmin, "g*"), grant("b", api.PermissionWrite, "x"), grant("a", api.PermissionRead, "group:a-*"))
+	permissions := func(user string) Authorizer { return Authorizer{user: table.users[user], table: table} }
+	a, b := permissions("a"), permissions("b")
+	require.True(t, b.Allows(api.PermissionRead, "g") && b.Allows(api.PermissionDescribe, "x"))
+	require.False(t, b.Administrator() || b.Allows(api.PermissionRead, "x") || b.Allows(api.PermissionWrite, "xy"))
+	require.ErrorIs(t, a.CheckWriter(), errcode.ClusterForbidden)
+	require.False(t, a.Allows(api.PermissionRead, wire.OffsetsTopic) || All.Allows(api.PermissionRead, wire.UsersTopic))
 	for user, want := range map[string][2]bool{"root": {true, true}, "a": {true, true}, "b": {false, true}, "none": {false, false}} {
-		r := rights(user)
-		require.Equal(t, want, [2]bool{r.MayUseGroup(api.RightRead, "a-1"), r.MayUseGroup(api.RightRead, "free")}, user)
+		r := permissions(user)
+		require.Equal(t, want, [2]bool{r.MayUseGroup(api.PermissionRead, "a-1"), r.MayUseGroup(api.PermissionRead, "free")}, user)
 	}
 }
 
 func TestRightsOnTransactionalIDs(t *testing.T) {
 	table := changed(t, &Table{}, add("root"), add("topics"), add("ids"),
-		grant("topics", api.RightWrite, "*"), grant("topics", api.RightAdmin, "t*"),
-		grant("ids", api.RightWrite, "transaction:a-*"), grant("ids", api.RightDescribe, "transaction:b"))
-	topics, ids := Rights{user: table.users["topics"], table: table}, Rights{user: table.users["ids"], table: table}
-	require.NoError(t, All.CheckTransactionalID(api.RightWrite, "t"))
-	require.ErrorIs(t, topics.CheckTransactionalID(api.RightDescribe, "t"), fault.TransactionalIDForbidden)
-	require.Equal(t, ErrNoLogin, deny(ErrNoLogin).CheckTransactionalID(api.RightWrite, "t"))
+		grant("topics", api.PermissionWrite, "*"), grant("topics", api.PermissionAdmin, "t*"),
+		grant("ids", api.PermissionWrite, "transaction:a-*"), grant("ids", api.PermissionDescribe, "transaction:b"))
+	topics, ids := Authorizer{user: table.users["topics"], table: table}, Authorizer{user: table.users["ids"], table: table}
+	require.NoError(t, All.CheckTransactionalID(api.PermissionWrite, "t"))
+	require.ErrorIs(t, topics.CheckTransactionalID(api.PermissionDescribe, "t"), errcode.TransactionalIDForbidden)
+	require.Equal(t, ErrNoAuth, deny(ErrNoAuth).CheckTransactionalID(api.PermissionWrite, "t"))
 	for id, want := range map[string][2]bool{"a-1": {true, true}, "b": {true, false}, "bb": {false, false}} {
-		require.Equal(t, want, [2]bool{ids.MayUseTransactionalID(api.RightDescribe, id), ids.MayUseTransactionalID(api.RightWrite, id)}, id)
+		require.Equal(t, want, [2]bool{ids.MayUseTransactionalID(api.PermissionDescribe, id), ids.MayUseTransactionalID(api.PermissionWrite, id)}, id)
 	}
-	require.False(t, ids.May(api.RightWrite, "transaction:a-1") || ids.MayUseGroup(api.RightDescribe, "g"))
-	require.ErrorIs(t, ids.CheckWriter(), fault.ClusterForbidden)
+	require.False(t, ids.Allows(api.PermissionWrite, "transaction:a-1") || ids.MayUseGroup(api.PermissionDescribe, "g"))
+	require.ErrorIs(t, ids.CheckWriter(), errcode.ClusterForbidden)
 }
 
 // An ACL allows what Kafka's allows, and nothing else.
 func TestACLsAreExact(t *testing.T) {
-	implied := map[api.Right]api.Right{
-		api.RightRead: api.RightDescribe, api.RightWrite: api.RightDescribe, api.RightDelete: api.RightDescribe,
-		api.RightAlter: api.RightDescribe, api.RightAlterConfigs: api.RightDescribeConfigs,
+	implied := map[api.Permission]api.Permission{
+		api.PermissionRead: api.PermissionDescribe, api.PermissionWrite: api.PermissionDescribe, api.PermissionDelete: api.PermissionDescribe,
+		api.PermissionAlter: api.PermissionDescribe, api.PermissionAlterConfigs: api.PermissionDescribeConfigs,
 	}
 	for _, name := range []string{"a", api.Everyone} {
 		for on, pattern := range []string{"*", "group:*", "cluster:kafka-cluster", "transaction:*"} {
-			for has := api.RightDescribe; has <= api.MaxRight; has++ {
+			for has := api.PermissionDescribe; has <= api.MaxPermission; has++ {
 				table := changed(t, &Table{}, add("root"), add("a"), acl(name, has, pattern))
-				r := table.rights(new(table.claim("a", 0)))
-				require.False(t, r.Administrator() || r.May(api.RightWrite, wire.OffsetsTopic) || r.May(api.RightRead, wire.UsersTopic))
-				for wanted := api.RightDescribe; wanted <= api.MaxRight; wanted++ {
+				r := table.permissions(new(table.claim("a", 0)))
+				require.False(t, r.Administrator() || r.Allows(api.PermissionWrite, wire.OffsetsTopic) || r.Allows(api.PermissionRead, wire.UsersTopic))
+				for wanted := api.PermissionDescribe; wanted <= api.MaxPermission; wanted++ {
 					var want [4]bool
-					want[on] = has == wanted || has == api.RightAdmin || implied[has] == wanted
-					got := [4]bool{r.May(wanted, "x"), r.MayUseGroup(wanted, "x"), r.MayUseCluster(wanted), r.MayUseTransactionalID(wanted, "x")}
+					want[on] = has == wanted || has == api.PermissionAdmin || implied[has] == wanted
+					got := [4]bool{r.Allows(wanted, "x"), r.MayUseGroup(wanted, "x"), r.MayUseCluster(wanted), r.MayUseTransactionalID(wanted, "x")}
 					require.Equal(t, want, got, "%s with %s on %s", wanted, has, pattern)
 				}
 			}
@@ -117,20 +117,20 @@ func TestACLsAreExact(t *testing.T) {
 }
 
 func TestUsersWithoutPasswords(t *testing.T) {
-	early := acl("CN=a", api.RightRead, "x")
-	table := changed(t, &Table{}, add("root"), early, revoke(acl("root", api.RightAdmin, "*")))
+	early := acl("CN=a", api.PermissionRead, "x")
+	table := changed(t, &Table{}, add("root"), early, revoke(acl("root", api.PermissionAdmin, "*")))
 	require.True(t, table.users["root"].administrator())
 	require.False(t, table.claim("CN=a", 0).Exists)
 
 	table = changed(t, table, UserChange{Op: UserSetCredentials, Name: "CN=a", Credentials: []scram.Credential{credential(scram.SHA512)}})
 	require.False(t, table.claim("CN=a", scram.SHA256).Exists)
 	id := table.claim("CN=a", 0)
-	require.True(t, table.rights(&id).May(api.RightRead, "x"))
-	_, err := table.Change([]UserChange{acl("CN=a", api.RightWrite, "x")}, id.Author())
-	require.ErrorIs(t, err, fault.ClusterForbidden)
+	require.True(t, table.permissions(&id).Allows(api.PermissionRead, "x"))
+	_, err := table.Change([]UserChange{acl("CN=a", api.PermissionWrite, "x")}, id.Author())
+	require.ErrorIs(t, err, errcode.ClusterForbidden)
 
 	table = changed(t, table, UserChange{Op: UserDeleteCredential, Name: "CN=a", Mechanism: scram.SHA512})
-	require.Equal(t, ErrLoginEnded, table.rights(&id).Err)
+	require.Equal(t, ErrAuthEnded, table.permissions(&id).Err)
 	require.Len(t, table.List(), 2)
 	require.Len(t, changed(t, table, revoke(early)).List(), 1)
 }
@@ -145,21 +145,21 @@ func TestInvalidChanges(t *testing.T) {
 		{Op: UserPassword, Name: "root", Credentials: []scram.Credential{credential(scram.SHA256), credential(scram.SHA256)}},
 		{Op: UserPassword, Name: "root", Credentials: []scram.Credential{{Mechanism: 3, Iterations: scram.Iterations}}},
 		{Op: UserPassword, Name: "root", Credentials: []scram.Credential{{Mechanism: scram.SHA256, Iterations: scram.Iterations}}},
-		acl("root", 0, "a"), acl("root", api.MaxRight+1, "a"),
+		acl("root", 0, "a"), acl("root", api.MaxPermission+1, "a"),
 		{Op: UserDeleteCredential, Name: "root", Mechanism: scram.SHA256},
-		grant("root", api.RightCreate, "a"), grant("root", api.RightAdmin, "cluster:kafka-cluster"), acl("@key", api.RightRead, "a"),
-		grant("nobody", api.RightRead, "a"), grant("root", api.RightRead, ""), grant("root", api.RightRead, "a*b"),
-		grant("root", api.RightRead, "transaction:a"), grant("root", api.RightWrite, "transaction:"),
-		grant("root", api.RightWrite, "group:a"), grant("root", api.RightRead, "group:\xff"),
+		grant("root", api.PermissionCreate, "a"), grant("root", api.PermissionAdmin, "cluster:kafka-cluster"), acl("@key", api.PermissionRead, "a"),
+		grant("nobody", api.PermissionRead, "a"), grant("root", api.PermissionRead, ""), grant("root", api.PermissionRead, "a*b"),
+		grant("root", api.PermissionRead, "transaction:a"), grant("root", api.PermissionWrite, "transaction:"),
+		grant("root", api.PermissionWrite, "group:a"), grant("root", api.PermissionRead, "group:\xff"),
 		{Op: UserDelete, Name: "root"}, {Op: UserRevoke, Name: "root", Grant: Everything},
-		{Op: UserRevoke, Name: "root", Grant: api.Grant{Right: api.RightRead, Pattern: "a"}},
+		{Op: UserRevoke, Name: "root", Grant: api.Grant{Permission: api.PermissionRead, Pattern: "a"}},
 	} {
 		_, err := table.Change([]UserChange{add("half"), m}, byKey)
-		require.ErrorAs(t, err, new(*fault.Error), "%+v", m)
+		require.ErrorAs(t, err, new(*errcode.Error), "%+v", m)
 	}
 	require.Equal(t, before, table.encode())
-	_, err := new(Table).Change([]UserChange{acl("a", api.RightRead, "a")}, byKey)
-	require.ErrorIs(t, err, fault.UnknownUser, "an ACL would turn on logins without an administrator")
+	_, err := new(Table).Change([]UserChange{acl("a", api.PermissionRead, "a")}, byKey)
+	require.ErrorIs(t, err, errcode.UnknownUser, "an ACL would turn on logins without an administrator")
 }
 
 func TestUnknownUsersHaveStableSalts(t *testing.T) {
@@ -171,7 +171,7 @@ func TestUnknownUsersHaveStableSalts(t *testing.T) {
 
 // A table that can be read can be written and read again. Otherwise one change would lock out all users.
 func FuzzParse(f *testing.F) {
-	f.Add(changed(f, &Table{}, add("root"), grant("root", api.RightRead, "group:a*")).encode())
+	f.Add(changed(f, &Table{}, add("root"), grant("root", api.PermissionRead, "group:a*")).encode())
 	f.Add(changed(f, &Table{}, add("root"), withDetails(createToken("root", "t"), "ci", 1<<45)).encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if table, err := Parse(b); err == nil {

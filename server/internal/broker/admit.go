@@ -11,7 +11,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/catalog"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -51,21 +51,21 @@ func (c *Caller) admit(a *Append, b *Batch, earlier *batchChecks) {
 		a.Err = b.Err
 		return
 	}
-	b.Body, a.AnswerBytes = nil, a.AnswerBytes+AppendOverhead+fault.MaxMessage
+	b.Body, a.ResponseBytes = nil, a.ResponseBytes+AppendOverhead+errcode.MaxMessage
 	if refused, ok := errors.AsType[*batch.RecordsError](b.Err); ok {
 		earlier.listed += len(refused.Records)
-		a.AnswerBytes += len(refused.Records) * listedMemory
+		a.ResponseBytes += len(refused.Records) * listedMemory
 	}
 }
 
-var errTwoBatches = fault.New(fault.InvalidRequest, "the request has two batches for this partition")
+var errTwoBatches = errcode.New(errcode.InvalidRequest, "the request has two batches for this partition")
 
 // checkBatch checks a batch against the settings of its topic. Its error names up to listed records.
 func (c *Caller) checkBatch(a *Append, b *Batch, listed int) error {
 	if a.Imported && !c.Administrator() {
 		return c.CheckAdministrator()
 	}
-	number, err := c.ResolveOnLeader(api.RightWrite, &b.To)
+	number, err := c.ResolveOnLeader(api.PermissionWrite, &b.To)
 	if err != nil {
 		return err
 	}
@@ -85,7 +85,7 @@ func (c *Caller) checkBatch(a *Append, b *Batch, listed int) error {
 		return err
 	}
 	if got := batch.Checksum(b.Body); got != b.Checksum {
-		return fault.New(fault.Checksum, "append batch: checksum is %#x, not %#x", got, b.Checksum)
+		return errcode.New(errcode.Checksum, "append batch: checksum is %#x, not %#x", got, b.Checksum)
 	}
 	if err := c.Meter.ReserveBatch(batch.DecompressedSize(b.Body, storage.MaxDecompressedBytes)); err != nil {
 		return err
@@ -93,7 +93,7 @@ func (c *Caller) checkBatch(a *Append, b *Batch, listed int) error {
 	rules, f := rulesOf(&policy, c.broker.Scheduler.Now().UnixMilli()), batch.Framed{Body: b.Body, Checksum: b.Checksum}
 	rules.Lenient, rules.Imported, rules.Transactional, rules.MaxListed = a.Lenient || a.Imported, a.Imported, a.transactional, listed
 	if b.MaxTimestamp, err = f.Admit(rules); err != nil {
-		return c.broker.Fault(fmt.Errorf("append batch: %w", err))
+		return c.broker.Error(fmt.Errorf("append batch: %w", err))
 	}
 	b.Checksum, b.LogAppendTime = f.Checksum, policy.LogAppendTime
 	return nil
@@ -127,9 +127,9 @@ func checkMessage(size int, limit int64) error {
 	case length <= limit:
 		return nil
 	case limit == LargestBatch:
-		return fault.New(fault.TooLarge, "record too large: its batch has %d bytes, but no topic accepts more than %d", length, limit)
+		return errcode.New(errcode.TooLarge, "record too large: its batch has %d bytes, but no topic accepts more than %d", length, limit)
 	}
-	return fault.New(fault.TooLarge, "record too large: its batch has %d bytes, but max.message.bytes of the topic is %d", length, limit)
+	return errcode.New(errcode.TooLarge, "record too large: its batch has %d bytes, but max.message.bytes of the topic is %d", length, limit)
 }
 
 // checkRecord checks a record for a run. It gets its timestamp from the server, so the bounds for timestamps do not apply.
@@ -143,7 +143,7 @@ func (r *Run) checkRecord(rec *batch.Record, size int) error {
 	return checkMessage(batch.Size([]batch.Record{*rec}, 0), r.maxMessage)
 }
 
-var errNoKey = fault.New(fault.NoKey, "append record: %w", batch.ErrNoKey)
+var errNoKey = errcode.New(errcode.NoKey, "append record: %w", batch.ErrNoKey)
 
 // refusals counts the batches that were refused because of their contents.
 type refusals struct {
@@ -152,15 +152,15 @@ type refusals struct {
 }
 
 // contentFaults are the kinds of faults that the program of a producer causes.
-var contentFaults = []fault.Kind{
-	fault.InvalidRequest, fault.InvalidRecord, fault.Importing, fault.NoKey, fault.InvalidTimestamp, fault.Checksum, fault.TooLarge,
-	fault.UnknownProducer, fault.ProducerFenced, fault.SequenceGap,
+var contentFaults = []errcode.Kind{
+	errcode.InvalidRequest, errcode.InvalidRecord, errcode.Importing, errcode.NoKey, errcode.InvalidTimestamp, errcode.Checksum, errcode.TooLarge,
+	errcode.UnknownProducer, errcode.ProducerFenced, errcode.SequenceGap,
 }
 
 // noteRefusal counts a batch that has failed. If its contents are the reason, it logs that, because most of Kafka's clients do not
 // show it. It logs at most one line per second.
 func (b *Broker) noteRefusal(client string, to *PartitionRef, err error) {
-	f, isFault := errors.AsType[*fault.Error](err)
+	f, isFault := errors.AsType[*errcode.Error](err)
 	if !isFault {
 		return
 	}

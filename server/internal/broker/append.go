@@ -10,7 +10,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/gather"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
@@ -38,8 +38,8 @@ type Append struct {
 	Lenient bool
 	// Imported batches keep the offsets that they have in another system, and need an administrator: see [core.Append].
 	Imported bool
-	// AnswerBytes is the memory that the caller keeps until Done, besides AppendOverhead for each batch.
-	AnswerBytes int
+	// ResponseBytes is the memory that the caller keeps until Done, besides AppendOverhead for each batch.
+	ResponseBytes int
 	// Last says that the client has sent no further request, and Alone that this is its only append in flight. The node uses both
 	// to decide how long it gathers the records of a [Run], or small independent batches, for one entry.
 	Last, Alone bool
@@ -77,7 +77,7 @@ type Batch struct {
 	// First is the offset of the first record, and Count the number of records. Duplicate says that an idempotent producer has
 	// sent the batch before. Start is the partition's start at the time of the request.
 	First, Start uint64
-	// End is the partition's end, if [Caller.AppendAndWait] has failed with fault.NotAtEnd.
+	// End is the partition's end, if [Caller.AppendAndWait] has failed with errcode.NotAtEnd.
 	End       uint64
 	Count     uint32
 	Duplicate bool
@@ -122,7 +122,7 @@ func (c *Caller) submitAll(a *Append) {
 		size += len(b.Body) + AppendOverhead
 	}
 	if size > 0 {
-		c.submit(a, a.Batches[from:], size+a.AnswerBytes) // the answer stays until the last entry is complete
+		c.submit(a, a.Batches[from:], size+a.ResponseBytes) // the answer stays until the last entry is complete
 	}
 }
 
@@ -230,7 +230,7 @@ func (e *entry) batchesDone(done *core.Append) {
 			continue
 		}
 		row := &rows[0]
-		b.First, b.Count, b.Duplicate, b.Err = row.First, row.Count(), row.Duplicate, cmp.Or(err, e.broker.Fault(row.Err))
+		b.First, b.Count, b.Duplicate, b.Err = row.First, row.Count(), row.Duplicate, cmp.Or(err, e.broker.Error(row.Err))
 		if b.Err != nil {
 			e.broker.noteRefusal(e.client, &b.To, b.Err)
 		}
@@ -245,7 +245,7 @@ func (e *entry) batchesDone(done *core.Append) {
 func (e *entry) recordsDone(first uint64, leader core.NodeID, err error) {
 	e.of.First, e.of.Err = first, e.broker.faultOf(err, leader)
 	if err != nil {
-		e.broker.noteFailure(fault.Of(e.of.Err))
+		e.broker.noteFailure(errcode.Of(e.of.Err))
 	}
 	e.finish()
 }
@@ -287,7 +287,7 @@ func (r *Run) Takes(partition uint32, size int) bool {
 // stay valid until AppendRun. The topic's max.message.bytes applies to a batch with only this record.
 func (c *Caller) AddRecord(r *Run, partition uint32, key, value []byte, size int) error {
 	if len(r.records) == 0 {
-		_, err := c.ResolveOnLeader(api.RightWrite, &PartitionRef{number: partition})
+		_, err := c.ResolveOnLeader(api.PermissionWrite, &PartitionRef{number: partition})
 		policy, _ := c.broker.policy(partition)
 		if err == nil && policy.Importing {
 			err = errImporting

@@ -8,7 +8,7 @@ import (
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // AppendAndWait appends 1 to [wire.MaxAppendBatches] batches of different partitions, all or none, and returns when the outcome is
@@ -29,20 +29,20 @@ func (c *Caller) AppendAndWait(batches []Batch) error {
 		}
 		return err
 	})
-	if errors.Is(err, fault.NotLeader) {
-		c.broker.noteFailure(fault.Of(err))
+	if errors.Is(err, errcode.NotLeader) {
+		c.broker.noteFailure(errcode.Of(err))
 	}
 	if err != nil {
 		return err
 	}
 	if len(outcome.Offsets) != len(batches) {
-		return fault.New(fault.IO, "the leader has answered %d of %s", len(outcome.Offsets), units.Count(len(batches), "batch"))
+		return errcode.New(errcode.IO, "the leader has answered %d of %s", len(outcome.Offsets), units.Count(len(batches), "batch"))
 	}
 	for i, offset := range outcome.Offsets {
 		batches[i].First, batches[i].End = offset, offset
 	}
 	if outcome.NotAtEnd {
-		return fault.NotAtEnd
+		return errcode.NotAtEnd
 	}
 	return nil
 }
@@ -54,8 +54,8 @@ func (c *Caller) PrepareAppend() error {
 		return nil
 	}
 	err := c.AwaitCurrent()
-	if errors.Is(err, fault.NotLeader) {
-		c.broker.noteFailure(fault.Of(err))
+	if errors.Is(err, errcode.NotLeader) {
+		c.broker.noteFailure(errcode.Of(err))
 	}
 	return err
 }
@@ -63,7 +63,7 @@ func (c *Caller) PrepareAppend() error {
 // resolveBatches finds the partition of each batch, and checks that the caller may write to it.
 func (c *Caller) resolveBatches(batches forwardedBatches) error {
 	for i := range batches {
-		if _, err := c.Resolve(api.RightWrite, &batches[i].To); err != nil {
+		if _, err := c.Resolve(api.PermissionWrite, &batches[i].To); err != nil {
 			return err
 		}
 	}
@@ -95,7 +95,7 @@ func (c *Caller) appendHere(batches []Batch) (outcome appendOutcome, err error) 
 	c.Append(&a)
 	<-done
 	err = cmp.Or(a.Err, a.Batches[0].Err)
-	outcome.NotAtEnd = errors.Is(err, fault.NotAtEnd)
+	outcome.NotAtEnd = errors.Is(err, errcode.NotAtEnd)
 	if err != nil && !outcome.NotAtEnd {
 		return outcome, err
 	}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // The leader logs each change of a topic, a group, a user or a node. docs/guides/monitoring.md lists the lines.
@@ -41,8 +41,8 @@ func (b *Broker) logChangeAt(offset uint64, origin Origin, err error, event stri
 		b.Logger.Info(event, attrs...)
 		return
 	}
-	switch fault.Of(b.Fault(err)).Kind {
-	case fault.IO, fault.QuorumFailed, fault.Timeout:
+	switch errcode.Of(b.Error(err)).Kind {
+	case errcode.IO, errcode.QuorumFailed, errcode.Timeout:
 		b.Logger.Warn(event, append(attrs, "outcome", "unknown", "err", err)...)
 	}
 }
@@ -51,7 +51,7 @@ func (b *Broker) logChangeAt(offset uint64, origin Origin, err error, event stri
 // unknown, it returns the end of the log.
 func (b *Broker) offsetOf(a *core.Append, err error) uint64 {
 	if err == nil && a.Index > 0 { // after an error, the node may still use a
-		if place, err := b.Log.PlaceAfter(a.Index); err == nil {
+		if place, err := b.Log.PositionAfter(a.Index); err == nil {
 			return place.Offset
 		}
 	}

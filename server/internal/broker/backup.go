@@ -13,7 +13,7 @@ import (
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -46,22 +46,22 @@ func (c *Caller) StartBackup() (*Backup, error) {
 		return nil, err
 	}
 	if b.DiskTight() {
-		return nil, fault.New(fault.DiskFull, "the disk of this node is almost full: back up another node, or free some space")
+		return nil, errcode.New(errcode.DiskFull, "the disk of this node is almost full: back up another node, or free some space")
 	}
 	if !b.catalog.CoversLog() {
-		return nil, b.Fault(catalog.ErrIncomplete)
+		return nil, b.Error(catalog.ErrIncomplete)
 	}
 	if b.backups.Add(1) > MaxBackups {
 		b.backups.Add(-1)
-		return nil, fault.New(fault.Overloaded, "%d backups of this node are in progress, which is the maximum: retry later, or back up another node", MaxBackups)
+		return nil, errcode.New(errcode.Overloaded, "%d backups of this node are in progress, which is the maximum: retry later, or back up another node", MaxBackups)
 	}
 	snap, err := b.Log.Snapshot(core.BackupState)
 	if errors.Is(err, core.ErrState) { // the node is still copying the log
-		err = fault.New(fault.Overloaded, "%w", err)
+		err = errcode.New(errcode.Overloaded, "%w", err)
 	}
 	if err != nil {
 		b.backups.Add(-1)
-		return nil, b.Fault(err)
+		return nil, b.Error(err)
 	}
 	backup := &Backup{Files: snap.Files(), broker: b, snap: snap, ended: make(chan struct{}), at: -1}
 	backup.used.Store(time.Now().UnixNano())
@@ -107,8 +107,8 @@ func (b *Backup) Close() {
 	b.closeFile()
 }
 
-// Piece is a range of a file of a backup. It is valid until Release.
-type Piece struct {
+// ArchivedSegment is a range of a file of a backup. It is valid until Release.
+type ArchivedSegment struct {
 	// File is positioned at the range. If it is nil, the range is Mapped, which only AppendMapped may read, followed by Rest.
 	File         *os.File
 	Mapped, Rest []byte
@@ -118,25 +118,25 @@ type Piece struct {
 }
 
 // ReadBackup returns length bytes of a file of a backup, for administrators. It refuses a nil backup.
-func (c *Caller) ReadBackup(b *Backup, file int, offset, length int64) (Piece, error) {
+func (c *Caller) ReadBackup(b *Backup, file int, offset, length int64) (ArchivedSegment, error) {
 	if err := c.CheckAdministrator(); err != nil {
-		return Piece{}, err
+		return ArchivedSegment{}, err
 	}
 	if b == nil {
-		return Piece{}, fault.New(fault.InvalidRequest, "snapshot read request without a snapshot request before it on this connection")
+		return ArchivedSegment{}, errcode.New(errcode.InvalidRequest, "snapshot read request without a snapshot request before it on this connection")
 	}
 	mapped, rest, lease, err := b.snap.Read(file, offset, length)
 	if reason := b.reason.Load(); err != nil && reason != nil {
-		return Piece{}, fault.New(fault.Overloaded, "the server has ended the backup: %s", *reason)
+		return ArchivedSegment{}, errcode.New(errcode.Overloaded, "the server has ended the backup: %s", *reason)
 	}
 	if errors.Is(err, storage.ErrBusy) || errors.Is(err, storage.ErrOutdated) || errors.Is(err, storage.ErrFault) {
-		return Piece{}, c.broker.Fault(err)
+		return ArchivedSegment{}, c.broker.Error(err)
 	}
 	if err != nil {
-		return Piece{}, fault.New(fault.InvalidRequest, "%w", err)
+		return ArchivedSegment{}, errcode.New(errcode.InvalidRequest, "%w", err)
 	}
 	b.used.Store(math.MaxInt64)
-	p := Piece{Mapped: mapped, Rest: rest, backup: b, lease: lease}
+	p := ArchivedSegment{Mapped: mapped, Rest: rest, backup: b, lease: lease}
 	if f := b.open(file); f != nil {
 		if _, err := f.Seek(offset, io.SeekStart); err == nil {
 			p.File = f
@@ -146,7 +146,7 @@ func (c *Caller) ReadBackup(b *Backup, file int, offset, length int64) (Piece, e
 }
 
 // AppendMapped appends a part of p.Mapped. If the disk cannot read it, it appends zeros, and the client finds the damage.
-func (p *Piece) AppendMapped(dst, part []byte) []byte {
+func (p *ArchivedSegment) AppendMapped(dst, part []byte) []byte {
 	dst, err := p.lease.Append(dst, part)
 	if err != nil {
 		p.damaged(err)
@@ -156,9 +156,9 @@ func (p *Piece) AppendMapped(dst, part []byte) []byte {
 }
 
 // Unreadable reports that the disk could not read p.File.
-func (p *Piece) Unreadable() { p.damaged(&storage.FaultError{Path: p.File.Name()}) }
+func (p *ArchivedSegment) Unreadable() { p.damaged(&storage.FaultError{Path: p.File.Name()}) }
 
-func (p *Piece) damaged(err error) {
+func (p *ArchivedSegment) damaged(err error) {
 	if damage := storage.DamageIn(err); damage != nil {
 		p.backup.broker.Logger.Error("a backup found damage", "err", damage)
 		p.backup.broker.foundDamage(damage)
@@ -166,7 +166,7 @@ func (p *Piece) damaged(err error) {
 }
 
 // Release ends the use of p.
-func (p *Piece) Release() {
+func (p *ArchivedSegment) Release() {
 	p.lease.Release()
 	p.backup.used.Store(time.Now().UnixNano())
 }

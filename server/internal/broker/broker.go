@@ -22,7 +22,7 @@ import (
 	"github.com/zue-log/zue/replication/scheduler"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/cluster"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
@@ -61,15 +61,15 @@ type Broker struct {
 	deadlines  *deadlines            // of long polls
 	operations map[string]*Operation // see Handle
 
-	badPlaces   atomic.Int64 // places in segment files that the last scrub has found; at least 1 if a reader has found one since
-	backups     atomic.Int64
-	snapshots   sync.Map // has the *storage.Snapshot of each backup as a key
-	sentRecords atomic.Uint64
-	refusals    refusals
-	imports     atomic.Pointer[importCount]
-	outages     outages
-	deleting    sync.RWMutex   // see KeepTopics
-	tasks       sync.WaitGroup // the scrub, logOutages, and the watches of backups
+	badPositions atomic.Int64 // places in segment files that the last scrub has found; at least 1 if a reader has found one since
+	backups      atomic.Int64
+	snapshots    sync.Map // has the *storage.Snapshot of each backup as a key
+	sentRecords  atomic.Uint64
+	refusals     refusals
+	imports      atomic.Pointer[importCount]
+	outages      outages
+	deleting     sync.RWMutex   // see KeepTopics
+	tasks        sync.WaitGroup // the scrub, logOutages, and the watches of backups
 }
 
 // New returns a broker, and starts its goroutines. The caller must call Wait.
@@ -97,7 +97,7 @@ func (b *Broker) Wait() { b.tasks.Wait() }
 type Caller struct {
 	// Rights are those at the start of the request, or after its last wait. If Rights.Err is set, all methods that need a right
 	// return it.
-	auth.Rights
+	auth.Authorizer
 	// Meter pays for the request.
 	Meter *limit.Meter
 	// External says that the client has come through the external listener, so an operation must name external addresses.
@@ -119,20 +119,20 @@ type Access func(id *auth.Identity, m *limit.Meter) Caller
 // As returns a caller with the present rights of an identity, which must not change during the request. It does not allocate.
 // A nil identity has the rights [auth.Observer].
 func (b *Broker) As(id *auth.Identity, m *limit.Meter) Caller {
-	c := Caller{Rights: auth.Observer, Meter: m, broker: b, id: id}
+	c := Caller{Authorizer: auth.Observer, Meter: m, broker: b, id: id}
 	c.refresh()
 	return c
 }
 
 // System returns a caller for the server's own work, with the rights of an administrator. If it takes memory, close its Meter.
 func (b *Broker) System() Caller {
-	return Caller{Rights: auth.All, Meter: b.Limits.NewMeter("@server"), broker: b}
+	return Caller{Authorizer: auth.All, Meter: b.Limits.NewMeter("@server"), broker: b}
 }
 
 // refresh updates the rights after a wait.
 func (c *Caller) refresh() {
 	if c.id != nil {
-		c.Rights = c.broker.Users.Authorize(c.broker.Limits.Stopping, c.id)
+		c.Authorizer = c.broker.Users.Authorize(c.broker.Limits.Stopping, c.id)
 	}
 }
 
@@ -157,15 +157,15 @@ func (c *Caller) CheckMember() error { return c.broker.Cluster.CheckMember() }
 // checkObserver checks that the caller may see the state of the server. All users may. Until a node has seen users, all clients
 // may, even if it cannot tell their rights: operators need the status of a node that cannot catch up.
 func (c *Caller) checkObserver() error {
-	if c.Err != nil && c.broker.Users.LoginRequired() {
+	if c.Err != nil && c.broker.Users.AuthRequired() {
 		return c.Err
 	}
 	return nil
 }
 
-// Barrier waits until this node has all that any client was told before the call: records, topics and users. It returns the
+// ReadIndex waits until this node has all that any client was told before the call: records, topics and users. It returns the
 // global offset after these records. With a timeout of 0, it waits until the node gives up.
-func (c *Caller) Barrier(timeout time.Duration) (end uint64, err error) {
+func (c *Caller) ReadIndex(timeout time.Duration) (end uint64, err error) {
 	if err := c.checkObserver(); err != nil {
 		return 0, err
 	}
@@ -178,7 +178,7 @@ func (c *Caller) Barrier(timeout time.Duration) (end uint64, err error) {
 		ctx, cancel = context.WithTimeout(ctx, timeout)
 		defer cancel()
 	}
-	end, err = c.broker.barrier(ctx)
+	end, err = c.broker.readIndex(ctx)
 	c.caughtUp = err == nil
 	c.refresh()
 	return end, err
@@ -209,7 +209,7 @@ func (c *Caller) AwaitCurrent() error {
 		return nil
 	}
 	err := c.AwaitLeader(func() error {
-		_, err := c.Barrier(leaderlessAfter)
+		_, err := c.ReadIndex(leaderlessAfter)
 		return err
 	})
 	if err != nil && c.checkObserver() == nil {
@@ -218,9 +218,9 @@ func (c *Caller) AwaitCurrent() error {
 	return err
 }
 
-var errNotCurrent = fault.New(fault.NotLeader, "this node reaches no leader or lags behind it, so its data may be outdated: retry, or try another node")
+var errNotCurrent = errcode.New(errcode.NotLeader, "this node reaches no leader or lags behind it, so its data may be outdated: retry, or try another node")
 
-var errBehind = fault.New(fault.Overloaded, "this node has not caught up with its cluster: retry, or try another node")
+var errBehind = errcode.New(errcode.Overloaded, "this node has not caught up with its cluster: retry, or try another node")
 
 // leaderPoll is the time between two attempts of AwaitLeader.
 const leaderPoll = 20 * time.Millisecond
@@ -231,11 +231,11 @@ func (c *Caller) AwaitLeader(do func() error) error {
 	taken, clock := c.Meter.Taken(), c.broker.Scheduler
 	for began := clock.Now(); ; c.Meter.Keep(taken) {
 		err := do()
-		if !errors.Is(err, fault.NotLeader) {
+		if !errors.Is(err, errcode.NotLeader) {
 			return err
 		}
 		if clock.Now().Sub(began) >= leaderlessAfter || clock.Sleep(c.broker.Limits.Stopping, leaderPoll) != nil {
-			return fault.New(fault.NotLeader, "this node reaches no leader: retry, or try another node")
+			return errcode.New(errcode.NotLeader, "this node reaches no leader: retry, or try another node")
 		}
 	}
 }
@@ -243,19 +243,19 @@ func (c *Caller) AwaitLeader(do func() error) error {
 // CaughtUp reports whether a barrier of this request has succeeded.
 func (c *Caller) CaughtUp() bool { return c.caughtUp }
 
-func (b *Broker) barrier(ctx context.Context) (end uint64, err error) {
-	end, err = b.Node.Barrier(ctx)
+func (b *Broker) readIndex(ctx context.Context) (end uint64, err error) {
+	end, err = b.Node.ReadIndex(ctx)
 	switch {
 	case err == nil:
 		return end, nil
 	case b.Cluster.Alone() && b.failure() != nil: // the log has all acknowledged records, and cannot grow
 		return b.Log.EndOffset(), nil
 	case errors.Is(err, core.ErrOverloaded):
-		return 0, fault.New(fault.Overloaded, "too many barriers are in progress: retry")
+		return 0, errcode.New(errcode.Overloaded, "too many barriers are in progress: retry")
 	case errors.Is(err, core.ErrQuorumFailed):
-		return 0, fault.New(fault.NotLeader, "the leader has changed during the barrier: retry")
+		return 0, errcode.New(errcode.NotLeader, "the leader has changed during the barrier: retry")
 	case errors.Is(err, core.ErrNoLeader):
-		return 0, fault.New(fault.NotLeader, "no leader answered this node in time: retry, or try another node")
+		return 0, errcode.New(errcode.NotLeader, "no leader answered this node in time: retry, or try another node")
 	}
 	return 0, cluster.ErrUnavailable
 }
@@ -270,62 +270,62 @@ func (b *Broker) syncNow() error {
 
 type kindOf struct {
 	err  error
-	kind fault.Kind
+	kind errcode.Kind
 }
 
 // kinds has the kinds of the errors of the node and the log. The first match counts. All other errors are of kind IO.
 var kinds = []kindOf{
-	{core.ErrInsufficientISR, fault.NotEnoughReplicas},
-	{core.ErrOverloaded, fault.Overloaded},
-	{core.ErrDiskFull, fault.DiskFull},
-	{core.ErrQuorumFailed, fault.QuorumFailed},
-	{core.ErrStopped, fault.QuorumFailed},
-	{core.ErrReplicationTimeout, fault.Timeout},
-	{core.ErrNoLeader, fault.NotLeader},
+	{core.ErrInsufficientISR, errcode.NotEnoughReplicas},
+	{core.ErrOverloaded, errcode.Overloaded},
+	{core.ErrDiskFull, errcode.DiskFull},
+	{core.ErrQuorumFailed, errcode.QuorumFailed},
+	{core.ErrStopped, errcode.QuorumFailed},
+	{core.ErrReplicationTimeout, errcode.Timeout},
+	{core.ErrNoLeader, errcode.NotLeader},
 	// These two come before the errors that they may wrap. After the first, the record may be in the log, whatever the cause.
-	{storage.ErrFailed, fault.IO},
-	{storage.ErrCorrupt, fault.IO},
-	{partition.ErrBucket, fault.BucketUnavailable},
-	{storage.ErrBusy, fault.Overloaded},
-	{storage.ErrOutdated, fault.Overloaded},
-	{catalog.ErrUnknownProducer, fault.UnknownProducer},
-	{catalog.ErrFenced, fault.ProducerFenced},
-	{catalog.ErrNoTransaction, fault.NotEnoughReplicas}, // the coordinator has accepted the batch, and decides again about the retry
-	{catalog.ErrInTransaction, fault.TransactionState},
-	{catalog.ErrGap, fault.SequenceGap},
-	{catalog.ErrForgotten, fault.DuplicateForgotten},
-	{catalog.ErrIncomplete, fault.Overloaded},
-	{catalog.ErrOtherID, fault.UnknownTopicID},
-	{catalog.ErrUnknown, fault.UnknownTopic},
-	{catalog.ErrExists, fault.TopicExists},
-	{catalog.ErrCount, fault.InvalidPartitions},
-	{catalog.ErrSetting, fault.InvalidSetting},
-	{catalog.ErrInvalid, fault.InvalidTopic},
-	{storage.ErrOutOfRange, fault.OutOfRange},
-	{storage.ErrNoRecord, fault.NoRecord},
-	{storage.ErrTooLarge, fault.TooLarge},
-	{storage.ErrNotAtEnd, fault.NotAtEnd},
-	{batch.ErrNoKey, fault.NoKey},
-	{catalog.ErrChanging, fault.Overloaded},
-	{batch.ErrTimestamp, fault.InvalidTimestamp},
-	{batch.ErrMalformed, fault.InvalidRecord},
-	{batch.ErrUnsupported, fault.InvalidRecord},
-	{batch.ErrTooLarge, fault.InvalidRecord},
+	{storage.ErrFailed, errcode.IO},
+	{storage.ErrCorrupt, errcode.IO},
+	{partition.ErrBucket, errcode.BucketUnavailable},
+	{storage.ErrBusy, errcode.Overloaded},
+	{storage.ErrOutdated, errcode.Overloaded},
+	{catalog.ErrUnknownProducer, errcode.UnknownProducer},
+	{catalog.ErrFenced, errcode.ProducerFenced},
+	{catalog.ErrNoTransaction, errcode.NotEnoughReplicas}, // the coordinator has accepted the batch, and decides again about the retry
+	{catalog.ErrInTransaction, errcode.TransactionState},
+	{catalog.ErrGap, errcode.SequenceGap},
+	{catalog.ErrForgotten, errcode.DuplicateForgotten},
+	{catalog.ErrIncomplete, errcode.Overloaded},
+	{catalog.ErrOtherID, errcode.UnknownTopicID},
+	{catalog.ErrUnknown, errcode.UnknownTopic},
+	{catalog.ErrExists, errcode.TopicExists},
+	{catalog.ErrCount, errcode.InvalidPartitions},
+	{catalog.ErrSetting, errcode.InvalidSetting},
+	{catalog.ErrInvalid, errcode.InvalidTopic},
+	{storage.ErrOutOfRange, errcode.OutOfRange},
+	{storage.ErrNoRecord, errcode.NoRecord},
+	{storage.ErrTooLarge, errcode.TooLarge},
+	{storage.ErrNotAtEnd, errcode.NotAtEnd},
+	{batch.ErrNoKey, errcode.NoKey},
+	{catalog.ErrChanging, errcode.Overloaded},
+	{batch.ErrTimestamp, errcode.InvalidTimestamp},
+	{batch.ErrMalformed, errcode.InvalidRecord},
+	{batch.ErrUnsupported, errcode.InvalidRecord},
+	{batch.ErrTooLarge, errcode.InvalidRecord},
 }
 
 // freeSpace says what to do about a full disk.
 const freeSpace = `shorten the retention of large topics with "zue-client topic alter", remove old records with "zue-client topic trim", or make the disk larger`
 
-// Fault returns the fault for an error of the node or the log. It returns a fault, and nil, unchanged. It does not wait for the
+// Error returns the fault for an error of the node or the log. It returns a fault, and nil, unchanged. It does not wait for the
 // node, so the node's callbacks may call it.
-func (b *Broker) Fault(err error) error { return b.faultOf(err, 0) }
+func (b *Broker) Error(err error) error { return b.faultOf(err, 0) }
 
 // faultOf is like Fault. leader is the node that an append has named as the leader, or 0.
 func (b *Broker) faultOf(err error, leader core.NodeID) error {
 	if err == nil {
 		return nil
 	}
-	if f, ok := errors.AsType[*fault.Error](err); ok {
+	if f, ok := errors.AsType[*errcode.Error](err); ok {
 		return f
 	}
 	switch notLeader := errors.Is(err, core.ErrNotLeader); {
@@ -333,22 +333,22 @@ func (b *Broker) faultOf(err error, leader core.NodeID) error {
 		if failed := b.Node.Err(); failed != nil && !errors.Is(failed, replication.ErrStopped) {
 			err = failed
 		} else if notLeader {
-			return fault.New(fault.Overloaded, "this server is shutting down; nothing was appended")
+			return errcode.New(errcode.Overloaded, "this server is shutting down; nothing was appended")
 		}
 	case notLeader && errors.Is(err, replication.ErrStopped):
-		return fault.New(fault.NotLeader, "this node is shutting down; nothing was appended: retry on another node")
+		return errcode.New(errcode.NotLeader, "this node is shutting down; nothing was appended: retry on another node")
 	case notLeader:
 		return b.Cluster.NotLeader(cmp.Or(leader, b.Cluster.Leader()))
 	}
-	kind := fault.IO
+	kind := errcode.IO
 	errors.As(err, &kind)
 	if i := slices.IndexFunc(kinds, func(k kindOf) bool { return errors.Is(err, k.err) }); i >= 0 {
 		kind = kinds[i].kind
 	} else if storage.IsFull(err) {
-		kind = fault.DiskFull
+		kind = errcode.DiskFull
 	}
-	if kind == fault.DiskFull {
-		return fault.New(kind, "%w: %s", err, freeSpace)
+	if kind == errcode.DiskFull {
+		return errcode.New(kind, "%w: %s", err, freeSpace)
 	}
-	return fault.New(kind, "%w", err)
+	return errcode.New(kind, "%w", err)
 }

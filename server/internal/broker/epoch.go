@@ -4,12 +4,12 @@ import (
 	"math"
 
 	"github.com/zue-log/zue/net/api"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage"
 )
 
 // A leader epoch is Kafka's name for a term. Consumers remember the epoch of their last batch, and ask each new leader where that
-// epoch has ended. A failover loses no record that a consumer saw. A restore does, and it begins a higher epoch: see core.Refound.
+// epoch has ended. A failover loses no record that a consumer saw. A restore does, and it begins a higher epoch: see core.Rebootstrap.
 
 // NoEpoch stands for an unknown leader epoch.
 const NoEpoch = -1
@@ -33,8 +33,8 @@ func BatchEpoch(b *storage.PartitionBatch) int32 { return epochOf(b.Term) }
 func (c *Caller) Epoch() int32 { return epochOf(max(c.broker.Node.Term(), c.broker.catalog.Term())) }
 
 var (
-	errFencedEpoch  = fault.New(fault.FencedEpoch, "the leader has changed: ask for metadata again")
-	errUnknownEpoch = fault.New(fault.UnknownEpoch, "this node does not know the client's leader epoch yet: retry")
+	errFencedEpoch  = errcode.New(errcode.FencedEpoch, "the leader has changed: ask for metadata again")
+	errUnknownEpoch = errcode.New(errcode.UnknownEpoch, "this node does not know the client's leader epoch yet: retry")
 )
 
 // CheckEpoch returns a fault unless the epoch that a client takes for the current one is [Caller.Epoch] or NoEpoch.
@@ -54,7 +54,7 @@ func (c *Caller) CheckEpoch(current int32) error {
 // EndOfEpoch returns the offset at which a leader epoch has ended in a partition, or the partition's end for the current epoch.
 // For NoEpoch and for future epochs, it returns -1. It needs the right describe.
 func (c *Caller) EndOfEpoch(p PartitionRef, epoch int32) (int64, error) {
-	bounds, err := c.bounds(api.RightDescribe, &p)
+	bounds, err := c.bounds(api.PermissionDescribe, &p)
 	switch current := c.Epoch(); {
 	case err != nil, epoch == NoEpoch, epoch > current:
 		return -1, err
@@ -79,7 +79,7 @@ func (c *Caller) EndOfEpoch(p PartitionRef, epoch int32) (int64, error) {
 // It needs the right describe. If it cannot tell, it returns NoEpoch, with which clients still work.
 func (c *Caller) EpochAt(p PartitionRef, offset uint64) int32 {
 	c.Meter.Yield()
-	bounds, err := c.bounds(api.RightDescribe, &p)
+	bounds, err := c.bounds(api.PermissionDescribe, &p)
 	if err != nil {
 		return NoEpoch
 	}

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage"
 )
@@ -118,7 +118,7 @@ func (c *Caller) NewFetch(n int, o FetchOptions) *Fetch {
 // Read reads the records that are there.
 func (f *Fetch) Read() error {
 	m := f.caller.Meter
-	if err := m.Take(max(len(f.Partitions)*waitingMemory+f.answerMemory()-m.Taken(), 0)); err != nil {
+	if err := m.Take(max(len(f.Partitions)*waitingMemory+f.responseMemory()-m.Taken(), 0)); err != nil {
 		return err
 	}
 	f.next = f.next[:len(f.Partitions)]
@@ -128,7 +128,7 @@ func (f *Fetch) Read() error {
 	}
 	// Another node may have committed more than this one knows. If the client got OutOfRange, it would reset its offset.
 	f.dropResult()
-	_, stale := f.caller.Barrier(0)
+	_, stale := f.caller.ReadIndex(0)
 	f.read()
 	for i := range f.Answer {
 		if stale != nil && beyondEnd(f.Answer[i]) && !f.caller.Alone() {
@@ -140,10 +140,10 @@ func (f *Fetch) Read() error {
 
 // beyondEnd reports whether the client has got further than this node's log.
 func beyondEnd(p Fetched) bool {
-	return p.Offset > p.End && (p.Diverged || errors.Is(p.Err, fault.OutOfRange)) || errors.Is(p.Err, errLaterEpoch)
+	return p.Offset > p.End && (p.Diverged || errors.Is(p.Err, errcode.OutOfRange)) || errors.Is(p.Err, errLaterEpoch)
 }
 
-var errLaterEpoch = fault.New(fault.OutOfRange, "the epoch of the client's last batch is later than the current leader epoch")
+var errLaterEpoch = errcode.New(errcode.OutOfRange, "the epoch of the client's last batch is later than the current leader epoch")
 
 // Waits reports whether Finish will wait for more records. The protocol should free the memory of the request before.
 func (f *Fetch) Waits() bool { return f.options.Wait > 0 && len(f.Partitions) > 0 && !f.enough() }
@@ -160,7 +160,7 @@ func (f *Fetch) Finish() error {
 			return err
 		}
 	}
-	if err := f.payForAnswer(); err != nil {
+	if err := f.payForResponse(); err != nil {
 		return err
 	}
 	b := f.caller.broker
@@ -175,8 +175,8 @@ func (f *Fetch) Finish() error {
 	return nil
 }
 
-// answerMemory returns the bytes that each read needs for the partitions, with or without records.
-func (f *Fetch) answerMemory() int {
+// responseMemory returns the bytes that each read needs for the partitions, with or without records.
+func (f *Fetch) responseMemory() int {
 	if f.options.AllPartitions || f.options.InOrder {
 		return len(f.Partitions) * answeredMemory
 	}
@@ -226,9 +226,9 @@ func (f *Fetch) await() error {
 		m.Account.Resume(0)
 		idle := ctx.Err() != nil && !gather // it will read no records
 		if !idle && !m.Account.Charged() {  // otherwise other requests may be waiting for its memory
-			m.TakeTurn()
+			m.TakeTimeSlice()
 		}
-		if err := m.Take(f.answerMemory()); err != nil {
+		if err := m.Take(f.responseMemory()); err != nil {
 			return err
 		}
 		f.caller.refresh()
@@ -250,9 +250,9 @@ func (f *Fetch) awaitRecords(ctx context.Context, gather bool) error {
 	return f.caller.broker.catalog.Wait(ctx, f.next...)
 }
 
-// payForAnswer takes the memory that the answer needs while a slow client reads it. If it must wait for that, it reads
+// payForResponse takes the memory that the answer needs while a slow client reads it. If it must wait for that, it reads
 // the records again afterwards.
-func (f *Fetch) payForAnswer() error {
+func (f *Fetch) payForResponse() error {
 	const buffer = limit.FlushBytes + limit.MaxCopy
 	if f.caller.Meter.TryTake(min(f.size, buffer) + max(f.memory-f.paid, 0)) {
 		return nil
@@ -261,7 +261,7 @@ func (f *Fetch) payForAnswer() error {
 	const least = buffer + 2*basicMemory
 	heap := min(f.heap, f.memory-f.paid)
 	f.dropResult()
-	if err := f.caller.Meter.Take(least + max(min(heap, f.caller.Meter.Room()-least), 0)); err != nil {
+	if err := f.caller.Meter.Take(least + max(min(heap, f.caller.Meter.FreeSpace()-least), 0)); err != nil {
 		return err
 	}
 	f.prepaid = true

@@ -40,7 +40,7 @@ func (f *Fetch) readInOrder() {
 
 // readBounds returns all partitions with their bounds, or with an error.
 func (f *Fetch) readBounds() []Fetched {
-	topics := resolver{caller: &f.caller, right: api.RightRead}
+	topics := resolver{caller: &f.caller, right: api.PermissionRead}
 	all := make([]Fetched, len(f.Partitions))
 	for i := range all {
 		p := &all[i]
@@ -50,7 +50,7 @@ func (f *Fetch) readBounds() []Fetched {
 		if err == nil && (p.Offset < p.Start || p.Offset > p.End) {
 			err = &storage.OffsetError{Offset: p.Offset, First: p.Start, End: p.End}
 		}
-		p.Err, f.next[i] = f.caller.broker.Fault(err), f.awaited(p)
+		p.Err, f.next[i] = f.caller.broker.Error(err), f.awaited(p)
 	}
 	return all
 }
@@ -61,14 +61,14 @@ func (f *Fetch) readRuns(ranges []storage.PartitionRange, ranged []*Fetched) {
 	runs, onHeap, err := f.merge(ranges)
 	if err != nil {
 		p := ranged[max(0, slices.IndexFunc(ranges, func(r storage.PartitionRange) bool { return r.Failed }))]
-		p.Err = b.Fault(err)
+		p.Err = b.Error(err)
 		f.answer(*p)
 		return
 	}
 	// If retention has removed records in the meantime, the client must learn of it.
 	for _, p := range ranged {
 		if u, err := b.catalog.Usage(p.Ref.number); err == nil && u.Start > p.Offset {
-			p.Start, p.Err = u.Start, b.Fault(&storage.OffsetError{Offset: p.Offset, First: u.Start, End: u.End})
+			p.Start, p.Err = u.Start, b.Error(&storage.OffsetError{Offset: p.Offset, First: u.Start, End: u.End})
 			f.answer(*p)
 		}
 	}

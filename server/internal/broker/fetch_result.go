@@ -24,8 +24,8 @@ const (
 	basicLeases = 4
 	// An answer is full when the next batches of maxMisfits partitions were too long for its remaining bytes.
 	maxMisfits = 8
-	// longAnswer is a number of bytes. A fetch with more records lets other connections run between its reads.
-	longAnswer = 256 << 10
+	// longResponse is a number of bytes. A fetch with more records lets other connections run between its reads.
+	longResponse = 256 << 10
 )
 
 // fetchResult is what a [Fetch] has read.
@@ -39,7 +39,7 @@ type fetchResult struct {
 	began   time.Time                  // when it read its first records
 	size    int                        // of the answer
 	records int                        // bytes of the records in it
-	memory  int                        // bytes that the result needs, besides Fetch.answerMemory
+	memory  int                        // bytes that the result needs, besides Fetch.responseMemory
 	heap    int                        // the part of memory for tiered batches
 	paid    int                        // bytes that it has taken from the account
 	misfits int                        // see maxMisfits
@@ -107,7 +107,7 @@ func (f *Fetch) readInRounds() {
 
 // firstRound puts the partitions into the answer. It returns the positions in it of the partitions that have further batches.
 func (f *Fetch) firstRound() (unfinished []int) {
-	topics := resolver{caller: &f.caller, right: api.RightRead}
+	topics := resolver{caller: &f.caller, right: api.PermissionRead}
 	var first Fetched
 	for i := range f.Partitions {
 		p, fits := f.readPartition(&topics, i)
@@ -169,7 +169,7 @@ func (f *Fetch) settle() {
 	}
 	crowded := len(f.leases) >= basicLeases && !f.caller.broker.Log.CanSpareLeases()
 	f.full = f.full || !f.pay() || crowded || f.size >= f.options.MaxBytes || time.Since(f.began) > f.caller.broker.Limits.Timeouts.Fetch
-	if !f.full && f.records >= longAnswer {
+	if !f.full && f.records >= longResponse {
 		f.caller.Meter.Yield()
 	}
 }
@@ -209,7 +209,7 @@ func (f *Fetch) readPartition(topics *resolver, i int) (p Fetched, fits bool) {
 	if downloading || errors.Is(err, storage.ErrBeyondLimit) {
 		return p, false
 	}
-	p.Err = f.caller.broker.Fault(err)
+	p.Err = f.caller.broker.Error(err)
 	return p, true
 }
 

@@ -10,7 +10,7 @@ import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/auth"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // The argument and the result of an operation pass between the nodes as JSON. An argument with a binary form follows the request's
@@ -25,9 +25,9 @@ type forwardedRequest struct {
 	Origin Origin         `json:"origin"`
 }
 
-type forwardedAnswer struct {
+type forwardedResponse struct {
 	Result json.RawMessage `json:"result,omitempty"`
-	Fault  *fault.Error    `json:"fault,omitempty"`
+	Error  *errcode.Error  `json:"error,omitempty"`
 }
 
 // forward runs an operation on another node, and waits for the result until ctx ends.
@@ -48,12 +48,12 @@ func (c *Caller) forward(ctx context.Context, node core.NodeID, name string, arg
 	if err != nil {
 		return err
 	}
-	var answer forwardedAnswer
+	var answer forwardedResponse
 	if err := decode(encoded, &answer); err != nil {
 		return err
 	}
-	if answer.Fault != nil {
-		return answer.Fault
+	if answer.Error != nil {
+		return answer.Error
 	}
 	return decode(answer.Result, result)
 }
@@ -81,16 +81,16 @@ func (c *Caller) encodeRequest(name string, argument any) (encoded []byte, err e
 
 // Answer answers a request that another node has forwarded.
 func (b *Broker) Answer(request []byte) []byte {
-	var answer forwardedAnswer
+	var answer forwardedResponse
 	result, err := b.runForwarded(request)
 	if err == nil {
 		answer.Result, err = encode(result)
 	}
 	if len(answer.Result) > wire.MaxCallJSON {
-		err = fault.New(fault.IO, "the leader's answer of %d bytes is too large for another node: ask the leader", len(answer.Result))
+		err = errcode.New(errcode.IO, "the leader's answer of %d bytes is too large for another node: ask the leader", len(answer.Result))
 	}
 	if err != nil {
-		answer = forwardedAnswer{Fault: fault.Of(b.Fault(err))}
+		answer = forwardedResponse{Error: errcode.Of(b.Error(err))}
 	}
 	encoded, _ := encode(answer) // it has only strings, and valid JSON
 	return encoded
@@ -100,7 +100,7 @@ func (b *Broker) runForwarded(encoded []byte) (result any, err error) {
 	defer func() {
 		if value := recover(); value != nil {
 			b.Limits.Survive(value, b.Logger, "another node")
-			err = fault.New(fault.IO, "the request has ended with a panic on the leader")
+			err = errcode.New(errcode.IO, "the request has ended with a panic on the leader")
 		}
 	}()
 	var request forwardedRequest
@@ -113,14 +113,14 @@ func (b *Broker) runForwarded(encoded []byte) (result any, err error) {
 	}
 	op := b.operations[request.Operation]
 	if op == nil {
-		return nil, fault.New(fault.InvalidRequest, "the leader does not know the operation %q: upgrade all nodes", request.Operation)
+		return nil, errcode.New(errcode.InvalidRequest, "the leader does not know the operation %q: upgrade all nodes", request.Operation)
 	}
 	if !op.AboutNode {
 		if err := b.Cluster.CheckLeader(); err != nil {
 			return nil, err
 		}
 	}
-	c := Caller{Rights: auth.All, Meter: b.Limits.NewMeter(request.Owner), broker: b, id: request.By, origin: &request.Origin}
+	c := Caller{Authorizer: auth.All, Meter: b.Limits.NewMeter(request.Owner), broker: b, id: request.By, origin: &request.Origin}
 	defer c.Meter.Close()
 	c.refresh()
 	if c.Err != nil {

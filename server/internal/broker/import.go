@@ -4,14 +4,14 @@ import (
 	"math"
 
 	"github.com/zue-log/zue/replication/catalog"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // docs/internals/import.md describes imports.
 
 var (
-	errImporting    = fault.New(fault.Importing, `the topic is being imported: it accepts records after "zue-client import finish"`)
-	errImportOffset = fault.New(fault.InvalidRequest, "an imported batch cannot begin after offset %d", uint64(catalog.MaxImportOffset))
+	errImporting    = errcode.New(errcode.Importing, `the topic is being imported: it accepts records after "zue-client import finish"`)
+	errImportOffset = errcode.New(errcode.InvalidRequest, "an imported batch cannot begin after offset %d", uint64(catalog.MaxImportOffset))
 )
 
 // importPolicy replaces the policy of a topic for imported batches, which may be older than the topic's rules.
@@ -56,9 +56,9 @@ func (b *Broker) importingTopics() int {
 // describeImported adds the partition and the offset to the error of an imported batch, because its append has many.
 func (c *Caller) describeImported(b *Batch) error {
 	topic, index, known := c.PartitionName(b.To.number)
-	f := *fault.Of(b.Err)
+	f := *errcode.Of(b.Err)
 	if known {
-		f.Message = fault.New(f.Kind, "offset %d of %s/%d: %s", b.EndOffset+b.Gap, topic, index, f.Message).Message
+		f.Message = errcode.New(f.Kind, "offset %d of %s/%d: %s", b.EndOffset+b.Gap, topic, index, f.Message).Message
 	}
 	return &f
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
@@ -20,7 +20,7 @@ type Inventory struct {
 }
 
 // Inventory returns the inventory of this node, if the caller has a right on the cluster.
-func (c *Caller) Inventory(right api.Right) (*Inventory, error) {
+func (c *Caller) Inventory(right api.Permission) (*Inventory, error) {
 	if err := c.CheckCluster(right); err != nil {
 		return nil, err
 	}
@@ -65,11 +65,11 @@ func (v *Inventory) Size(t Topic, index int) (bytes int64, err error) {
 	case v.large():
 		bytes = int64(b.Node.Size(number, u))
 	case v.meter.Gone() || v.meter.Account.Err() != nil || b.Limits.Stopping.Err() != nil: // reading all indexes can take minutes
-		err = fault.New(fault.Overloaded, "the server has stopped measuring partitions: retry with fewer ones")
+		err = errcode.New(errcode.Overloaded, "the server has stopped measuring partitions: retry with fewer ones")
 	default:
 		bytes, err = b.measure(number, u)
 	}
-	return bytes, b.Fault(err)
+	return bytes, b.Error(err)
 }
 
 // measure returns the length of a partition's batches, including one that a trim has cut.
@@ -86,7 +86,7 @@ func (v *Inventory) Disk() (dir string, host api.HostStatus, err error) {
 	var st api.Status
 	v.broker.Describe(&st)
 	dir, err = filepath.Abs(v.broker.Dir)
-	return dir, st.Host, v.broker.Fault(err)
+	return dir, st.Host, v.broker.Error(err)
 }
 
 // Quorum is the state of all members, which only the leader knows.
@@ -108,7 +108,7 @@ func (c *Caller) describeQuorum(api.None) (Quorum, error) {
 
 // Quorum asks the leader for the state of all members. It needs the right describe on the cluster.
 func (c *Caller) Quorum() (Quorum, error) {
-	if err := c.CheckCluster(api.RightDescribe); err != nil {
+	if err := c.CheckCluster(api.PermissionDescribe); err != nil {
 		return Quorum{}, err
 	}
 	q, _, err := attempt(c, describeQuorum, struct{}{})

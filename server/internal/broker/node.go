@@ -11,7 +11,7 @@ import (
 	"github.com/zue-log/zue/replication/gather"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/cluster"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -45,7 +45,7 @@ type Cluster interface {
 	Forward(ctx context.Context, leader core.NodeID, request []byte) ([]byte, error)
 	ID() uint64
 	Leader() core.NodeID
-	NotLeader(leader core.NodeID) *fault.Error
+	NotLeader(leader core.NodeID) *errcode.Error
 	Observation() cluster.Observation
 	ReadReplica(rack string) core.NodeID
 	Remove(ctx context.Context, ids []core.NodeID) error

@@ -9,7 +9,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/argument"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
@@ -68,7 +68,7 @@ func (b *Broker) Operations() []*Operation {
 func (c *Caller) Operation(name string) (*Operation, error) {
 	op := c.broker.operations[name]
 	if op == nil || !op.Public() {
-		return nil, fault.New(fault.InvalidRequest, "this server has no operation %q", name)
+		return nil, errcode.New(errcode.InvalidRequest, "this server has no operation %q", name)
 	}
 	return op, nil
 }
@@ -109,7 +109,7 @@ func Call[A, R any](c *Caller, op api.Op[A, R], a A) (result R, err error) {
 	})
 	if err == nil && forwarded && api.Spec(op).Changes() {
 		// The client's next request to this node should see the change, which is committed even if the barrier fails.
-		_, _ = c.Barrier(leaderlessAfter)
+		_, _ = c.ReadIndex(leaderlessAfter)
 	}
 	return result, err
 }
@@ -123,9 +123,9 @@ func attempt[A, R any](c *Caller, op api.Op[A, R], a A) (result R, forwarded boo
 	switch {
 	case err == nil:
 		result, err = b.operations[op.Name].handler.(func(*Caller, A) (R, error))(c, a)
-	case fault.Of(err).Leader != "":
+	case errcode.Of(err).Leader != "":
 		forwarded = true
 		err = c.forward(b.Limits.Aborted, b.Cluster.Leader(), op.Name, a, &result)
 	}
-	return result, forwarded, b.Fault(err)
+	return result, forwarded, b.Error(err)
 }

@@ -12,13 +12,13 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage"
 )
 
 func (b *Broker) handleCluster() {
 	Handle(b, api.GetStatus, getStatus)
-	Handle(b, api.GetChain, getChain)
+	Handle(b, api.GetHash, getChain)
 	Handle(b, api.CanStop, canStop)
 	Handle(b, api.Transfer, transfer)
 	Handle(b, api.AddNode, addNode)
@@ -118,11 +118,11 @@ func (c *Caller) checkMembership(objection func(*health.Cluster) string) error {
 		r := nodes.Replica(n.ID)
 		isUp := r != nil && r.InSync && nodes.Leader.Cluster.Nodes[i].Connected
 		if isUp && n.Status == nil { // its status could show a reason against the change
-			return fault.New(fault.Overloaded, "node %d is running, but has not sent its status to the leader: retry", n.ID)
+			return errcode.New(errcode.Overloaded, "node %d is running, but has not sent its status to the leader: retry", n.ID)
 		}
 	}
 	if reason := objection(&nodes); reason != "" {
-		return fault.New(fault.ChangeRefused, "%s", reason)
+		return errcode.New(errcode.ChangeRefused, "%s", reason)
 	}
 	return nil
 }
@@ -186,26 +186,26 @@ func raiseLevel(c *Caller, m api.FormatLevel) (api.None, error) {
 	return api.None{}, err
 }
 
-func getChain(c *Caller, m api.GlobalOffset) (api.Chain, error) {
+func getChain(c *Caller, m api.GlobalOffset) (api.LogHash, error) {
 	if err := c.CheckAdministrator(); err != nil {
-		return api.Chain{}, err
+		return api.LogHash{}, err
 	}
 	chain, err := c.broker.chain(m.Offset)
 	if c.retry(err) {
 		chain, err = c.broker.chain(m.Offset)
 	}
-	return chain, c.broker.Fault(err)
+	return chain, c.broker.Error(err)
 }
 
-func (b *Broker) chain(offset uint64) (api.Chain, error) {
+func (b *Broker) chain(offset uint64) (api.LogHash, error) {
 	index, err := b.Log.FindEntry(offset)
 	if err != nil {
-		return api.Chain{}, err
+		return api.LogHash{}, err
 	}
-	before, err := b.Log.PlaceAfter(index - 1)
-	place, failed := b.Log.PlaceAfter(index)
+	before, err := b.Log.PositionAfter(index - 1)
+	place, failed := b.Log.PositionAfter(index)
 	if err = cmp.Or(err, failed); errors.Is(err, storage.ErrNoEntry) { // compaction has removed entries around it
-		err = &storage.OffsetError{Offset: offset, First: b.Log.FirstPlace().Offset, End: b.Log.EndOffset()}
+		err = &storage.OffsetError{Offset: offset, First: b.Log.FirstPosition().Offset, End: b.Log.EndOffset()}
 	}
-	return api.Chain{Index: place.Index, Term: place.Term, First: before.Offset, Next: place.Offset, Chain: api.Hash(place.Chain)}, err
+	return api.LogHash{Index: place.Index, Term: place.Term, First: before.Offset, Next: place.Offset, ChainHash: api.Hash(place.ChainHash)}, err
 }

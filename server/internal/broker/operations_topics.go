@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/zue-log/zue/net/api"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 func (b *Broker) handleTopicChanges() {
@@ -55,7 +55,7 @@ func updateTopic(c *Caller, in api.TopicUpdate) (done api.None, err error) {
 	}
 	for i, change := range changes {
 		if err := c.changeTopic(change, false); err != nil && i > 0 {
-			return done, fault.New(fault.QuorumFailed, "the partitions were added, but the change of the settings has failed: %w", err)
+			return done, errcode.New(errcode.QuorumFailed, "the partitions were added, but the change of the settings has failed: %w", err)
 		} else if err != nil {
 			return done, err
 		}
@@ -75,7 +75,7 @@ func (c *Caller) changeTopic(change Change, dryRun bool) error {
 }
 
 func changeTopics(c *Caller, in api.TopicChanges) (out api.RefusedChanges, err error) {
-	if err := c.Meter.Take(len(in.Changes) * 2 * fault.MaxMessage); err != nil { // for the refusals, and for their JSON
+	if err := c.Meter.Take(len(in.Changes) * 2 * errcode.MaxMessage); err != nil { // for the refusals, and for their JSON
 		return out, err
 	}
 	changes := make([]Change, len(in.Changes))
@@ -91,7 +91,7 @@ func changeTopics(c *Caller, in api.TopicChanges) (out api.RefusedChanges, err e
 	out.Refused = []api.RefusedChange{}
 	for i := range changes {
 		if err := changes[i].Err; err != nil {
-			f := fault.Of(err)
+			f := errcode.Of(err)
 			out.Refused = append(out.Refused, api.RefusedChange{Index: i, Code: f.Kind.Code(), Message: f.Message})
 		}
 	}
@@ -115,7 +115,7 @@ func checkMembers(ch *api.TopicChange) error {
 	default:
 		return nil
 	}
-	return fault.New(fault.Contradiction, "%s topic %.250q: this change cannot have the member %s", ch.Op, ch.Name, member)
+	return errcode.New(errcode.Contradiction, "%s topic %.250q: this change cannot have the member %s", ch.Op, ch.Name, member)
 }
 
 func changeOf(in *api.TopicChange) Change {
@@ -132,16 +132,16 @@ func changeOf(in *api.TopicChange) Change {
 
 func trimPartition(c *Caller, in api.Trim) (api.Trimmed, error) {
 	t := Trim{Partition: Named(in.Topic, in.Partition), Before: in.Before}
-	if _, err := c.Barrier(leaderlessAfter); err != nil { // on a new leader, the name could still mean a deleted topic
+	if _, err := c.ReadIndex(leaderlessAfter); err != nil { // on a new leader, the name could still mean a deleted topic
 		return api.Trimmed{}, err
 	}
-	number, err := c.Resolve(api.RightDelete, &t.Partition)
+	number, err := c.Resolve(api.PermissionDelete, &t.Partition)
 	if err != nil {
 		return api.Trimmed{}, err
 	}
 	if in.Number != nil && *in.Number != number {
-		return api.Trimmed{}, fault.New(fault.UnknownTopic, "topic %q was deleted and created again: look it up again", in.Topic)
+		return api.Trimmed{}, errcode.New(errcode.UnknownTopic, "topic %q was deleted and created again: look it up again", in.Topic)
 	}
 	c.Trim(&t)
-	return api.Trimmed{Start: t.Start}, t.Err
+	return api.Trimmed{LogStartOffset: t.Start}, t.Err
 }

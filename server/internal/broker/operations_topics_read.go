@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/zue-log/zue/net/api"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 const (
@@ -133,10 +133,10 @@ func describeTopic(c *Caller, in api.TopicName) (out api.TopicDetails, err error
 	if err := c.Meter.Take(min(c.TopicCount(), ratedTopics)*sortedMemory + len(t.Partitions)*shownMemory); err != nil {
 		return out, err
 	}
-	may := func(r api.Right) bool { return c.May(r, t.Name) }
+	may := func(r api.Permission) bool { return c.Allows(r, t.Name) }
 	out = api.TopicDetails{TopicUsage: newRates(c).usage(c, t.Name), Settings: []api.SettingDetails{}}
-	out.May = api.TopicRights{
-		Read: may(api.RightRead), Write: may(api.RightWrite), Alter: may(api.RightAlter) || may(api.RightAlterConfigs), Delete: may(api.RightDelete),
+	out.Permissions = api.TopicPermissions{
+		Read: may(api.PermissionRead), Write: may(api.PermissionWrite), Alter: may(api.PermissionAlter) || may(api.PermissionAlterConfigs), Delete: may(api.PermissionDelete),
 	}
 	for i, number := range t.Partitions {
 		b, err := c.Bounds(t.Partition(i))
@@ -144,16 +144,16 @@ func describeTopic(c *Caller, in api.TopicName) (out api.TopicDetails, err error
 			return out, err
 		}
 		out.Partitions = append(out.Partitions, api.PartitionDetails{
-			Partition: i, Start: b.Start, End: b.End, StableEnd: b.Stable, Bytes: c.Size(number, b), Tiered: c.TieredSize(number),
+			Partition: i, LogStartOffset: b.Start, End: b.End, LastStableOffset: b.Stable, Bytes: c.Size(number, b), Tiered: c.TieredSize(number),
 		})
 	}
-	if !may(api.RightDescribeConfigs) {
+	if !may(api.PermissionDescribeConfigs) {
 		return out, nil
 	}
 	all, err := c.Settings(t.Name)
 	for _, s := range all {
-		if s.Effective || s.Own {
-			out.Settings = append(out.Settings, api.SettingDetails{Name: s.Name, Value: s.Value, Default: s.Default, Own: s.Own})
+		if s.Effective || s.Overridden {
+			out.Settings = append(out.Settings, api.SettingDetails{Name: s.Name, Value: s.Value, Default: s.Default, Overridden: s.Overridden})
 		}
 	}
 	return out, err
@@ -166,7 +166,7 @@ func lookUpTopics(c *Caller, m api.TopicLookup) (a api.FoundTopics, err error) {
 	}
 	names := m.Names
 	if len(names) > 0 && m.After != "" {
-		return a, fault.New(fault.Contradiction, "both names and after select topics: omit one of them")
+		return a, errcode.New(errcode.Contradiction, "both names and after select topics: omit one of them")
 	}
 	if len(names) == 0 {
 		leave, err := c.Meter.EnterScan()
@@ -203,7 +203,7 @@ func lookUpTopics(c *Caller, m api.TopicLookup) (a api.FoundTopics, err error) {
 	a.Topics = []api.Topic{}
 	for _, name := range names {
 		t, err := lookUpTopic(c, name, m.Usage)
-		if errors.Is(err, fault.UnknownTopic) {
+		if errors.Is(err, errcode.UnknownTopic) {
 			t, err = api.Topic{Name: name}, nil
 		}
 		if err != nil {
@@ -238,12 +238,12 @@ func lookUpTopic(c *Caller, name string, usage bool) (out api.Topic, err error) 
 	if usage {
 		out.Source, out.Importing = c.ImportSource(name)
 	}
-	if !usage || !c.May(api.RightDescribeConfigs, name) {
+	if !usage || !c.Allows(api.PermissionDescribeConfigs, name) {
 		return out, nil
 	}
 	all, err := c.Settings(name)
 	for _, s := range all {
-		if s.Effective || s.Own {
+		if s.Effective || s.Overridden {
 			out.Settings = append(out.Settings, s.Setting)
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/server/internal/auth"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -18,8 +18,8 @@ func (b *Broker) handleUsers() {
 	Handle(b, api.AddUser, setPassword(auth.UserAdd))
 	Handle(b, api.SetPassword, setPassword(auth.UserPassword))
 	Handle(b, api.DeleteUser, deleteUser)
-	Handle(b, api.GrantRight, changeGrant(auth.UserGrant))
-	Handle(b, api.RevokeRight, changeGrant(auth.UserRevoke))
+	Handle(b, api.GrantPermission, changeGrant(auth.UserGrant))
+	Handle(b, api.RevokePermission, changeGrant(auth.UserRevoke))
 	Handle(b, api.CreateToken, createToken)
 	Handle(b, api.RevokeToken, revokeToken)
 	Handle(b, commitUsers, (*Caller).commitUsers)
@@ -53,7 +53,7 @@ func setPassword(op auth.UserOp) func(*Caller, api.Password) (api.None, error) {
 			return done, err
 		}
 		if (in.Password == "") == (len(in.Credentials) == 0) {
-			return done, fault.New(fault.InvalidUser, "user %.100q needs either a password or credentials", in.User)
+			return done, errcode.New(errcode.InvalidUser, "user %.100q needs either a password or credentials", in.User)
 		}
 		if in.Password != "" {
 			leave, err := c.Meter.EnterChange()
@@ -97,7 +97,7 @@ func revokeToken(c *Caller, in api.TokenID) (api.None, error) {
 // AllUsers returns all users with their credentials, which the caller must neither modify nor reveal. It needs the right describe on
 // the cluster.
 func (c *Caller) AllUsers() ([]*auth.User, error) {
-	if err := c.CheckCluster(api.RightDescribe); err != nil {
+	if err := c.CheckCluster(api.PermissionDescribe); err != nil {
 		return nil, err
 	}
 	t, err := c.broker.Users.Table(c.broker.Limits.Stopping, auth.CatchUpWait)
@@ -128,7 +128,7 @@ func (c *Caller) commitUsers(changes []auth.UserChange) (done api.None, err erro
 	}
 	switch {
 	case errors.Is(err, storage.ErrNotAtEnd):
-		return done, fault.New(fault.Overloaded, "the users have changed in the meantime: retry")
+		return done, errcode.New(errcode.Overloaded, "the users have changed in the meantime: retry")
 	case err != nil:
 		return done, err
 	}
@@ -136,7 +136,7 @@ func (c *Caller) commitUsers(changes []auth.UserChange) (done api.None, err erro
 	return done, b.syncNow()                                  // or a crash could bring back a revoked right
 }
 
-// ChangeUsers makes all changes, or none. [auth.Rights.CheckChange] has the rights that they need. Any node may be asked, and has
+// ChangeUsers makes all changes, or none. [auth.Authorizer.CheckChange] has the rights that they need. Any node may be asked, and has
 // the changes afterwards.
 func (c *Caller) ChangeUsers(changes ...auth.UserChange) error {
 	b, by := c.broker, c.author()
@@ -149,7 +149,7 @@ func (c *Caller) ChangeUsers(changes ...auth.UserChange) error {
 		return nil
 	}
 	if len(changes) > maxUserChanges {
-		return fault.New(fault.InvalidUser, "%s of users and grants: a request can make at most %d", units.Count(len(changes), "change"), maxUserChanges)
+		return errcode.New(errcode.InvalidUser, "%s of users and grants: a request can make at most %d", units.Count(len(changes), "change"), maxUserChanges)
 	}
 	leave, err := c.Meter.EnterChange()
 	if err != nil {
@@ -161,7 +161,7 @@ func (c *Caller) ChangeUsers(changes ...auth.UserChange) error {
 		return err
 	}
 	if forwarded {
-		_, _ = b.barrier(b.Limits.Stopping) // the change is committed even if this fails
+		_, _ = b.readIndex(b.Limits.Stopping) // the change is committed even if this fails
 		_, _ = b.Users.Table(b.Limits.Stopping, auth.CatchUpWait)
 	}
 	return nil
@@ -177,7 +177,7 @@ var userEvents = map[auth.UserOp]string{
 func userAttrs(m auth.UserChange) []any {
 	switch m.Op {
 	case auth.UserGrant, auth.UserRevoke:
-		return []any{"user", m.Name, "right", m.Grant.Right.String(), "on", m.Grant.Pattern}
+		return []any{"user", m.Name, "permission", m.Grant.Permission.String(), "on", m.Grant.Pattern}
 	case auth.UserCreateToken:
 		return []any{"user", m.Name, "token", m.TokenHash.ID()}
 	case auth.UserRevokeToken:

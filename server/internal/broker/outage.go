@@ -14,7 +14,7 @@ import (
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // An outage is a time in which a node refuses or fails appends for a reason that is not the client's. The state of the node shows
@@ -66,36 +66,36 @@ type outages struct {
 	mu sync.Mutex
 	of [numReasons]struct {
 		failures uint64
-		last     *fault.Error // the last failure
+		last     *errcode.Error // the last failure
 		failedAt time.Time
 		shownAt  time.Time // when obstacles last returned this reason
 	}
 }
 
 // reasonOf returns the reason for a failed append. ok is false if the client is the cause.
-func (b *Broker) reasonOf(f *fault.Error) (r reason, ok bool) {
+func (b *Broker) reasonOf(f *errcode.Error) (r reason, ok bool) {
 	switch f.Kind {
-	case fault.DiskFull:
+	case errcode.DiskFull:
 		return diskFull, true
-	case fault.IO:
+	case errcode.IO:
 		if b.Log.Err() != nil {
 			return logFailed, true
 		}
 		return ioError, true
-	case fault.NotLeader, fault.QuorumFailed:
+	case errcode.NotLeader, errcode.QuorumFailed:
 		return noLeader, true
-	case fault.NotEnoughReplicas:
+	case errcode.NotEnoughReplicas:
 		return notInSync, !errors.Is(f, catalog.ErrNoTransaction)
-	case fault.Timeout:
+	case errcode.Timeout:
 		return timedOut, true
-	case fault.Overloaded:
+	case errcode.Overloaded:
 		return overloaded, true
 	}
 	return 0, false
 }
 
 // noteFailure counts a failed append, unless the client is the cause. It does not call the node.
-func (b *Broker) noteFailure(f *fault.Error) {
+func (b *Broker) noteFailure(f *errcode.Error) {
 	r, ok := b.reasonOf(f)
 	if !ok {
 		return
@@ -172,7 +172,7 @@ func (b *Broker) refusalStatus() []api.RefusalStatus {
 func (b *Broker) logOutages() {
 	var episodes [numReasons]Episode
 	for r := range episodes {
-		episodes[r] = Episode{Began: "appends fail", Ended: "appends no longer fail"}
+		episodes[r] = Episode{StartCursor: "appends fail", Ended: "appends no longer fail"}
 	}
 	for b.Scheduler.Sleep(b.Limits.Stopping, outageInterval) == nil {
 		for r, st := range b.refusalStatus() {
@@ -190,8 +190,8 @@ const (
 
 // Episode logs a problem when it begins, once a minute while it lasts, and when it is over. Its methods must not be called concurrently.
 type Episode struct {
-	// Began and Ended are the messages of the lines.
-	Began, Ended string
+	// StartCursor and Ended are the messages of the lines.
+	StartCursor, Ended string
 
 	first, last, logged time.Time // zero while there is no problem
 }
@@ -202,13 +202,13 @@ func (e *Episode) Log(logger *slog.Logger, problem string, attrs ...any) {
 	if problem == "" {
 		if !e.first.IsZero() && now.Sub(e.last) >= episodeQuiet {
 			logger.Info(e.Ended, append(attrs, "lasted", e.last.Sub(e.first).Round(time.Second))...)
-			*e = Episode{Began: e.Began, Ended: e.Ended}
+			*e = Episode{StartCursor: e.StartCursor, Ended: e.Ended}
 		}
 		return
 	}
 	e.first, e.last = cmp.Or(e.first, now), now
 	if now.Sub(e.logged) >= episodeRepeat {
-		logger.Warn(e.Began, append(attrs, "problem", problem)...)
+		logger.Warn(e.StartCursor, append(attrs, "problem", problem)...)
 		e.logged = now
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // PartitionRef names a partition: by its topic's name or id and its index there, as Kafka does, or by its number in the log.
@@ -52,7 +52,7 @@ func (p *PartitionRef) wholeLog() bool { return !p.named && p.number == wire.Who
 
 // Resolve returns the number of a partition in the log, if the caller has a right on its topic. All methods for partitions
 // begin with it. p remembers the number, so it never refers to a topic that is created again.
-func (c *Caller) Resolve(right api.Right, p *PartitionRef) (uint32, error) {
+func (c *Caller) Resolve(right api.Permission, p *PartitionRef) (uint32, error) {
 	r := resolver{caller: c, right: right}
 	return r.resolve(p)
 }
@@ -61,7 +61,7 @@ func (c *Caller) Resolve(right api.Right, p *PartitionRef) (uint32, error) {
 // that topic. Rights and topics can change, so each pass over a request needs a new resolver.
 type resolver struct {
 	caller *Caller
-	right  api.Right
+	right  api.Permission
 
 	topic Topic        // the last one that has passed the check
 	key   PartitionRef // the topicKey for which it was checked
@@ -94,14 +94,14 @@ func (r *resolver) resolve(p *PartitionRef) (uint32, error) {
 		p.number, p.numbered = r.topic.Partitions[p.index], true
 		return p.number, nil
 	case !c.broker.catalog.Complete():
-		return 0, c.broker.Fault(catalog.ErrIncomplete)
+		return 0, c.broker.Error(catalog.ErrIncomplete)
 	}
-	return 0, fault.New(fault.UnknownTopic, "%v: partition %d of %q", fault.UnknownTopic, p.index, p.topic)
+	return 0, errcode.New(errcode.UnknownTopic, "%v: partition %d of %q", errcode.UnknownTopic, p.index, p.topic)
 }
 
 // topicOf returns the topic of p, if the caller has a right on it. The result has no partitions if the topic does not exist, or
 // p has its number already. If p has an id, topicOf adds the topic's name to p, even if the right is missing.
-func (c *Caller) topicOf(right api.Right, p *PartitionRef) (t Topic, err error) {
+func (c *Caller) topicOf(right api.Permission, p *PartitionRef) (t Topic, err error) {
 	switch {
 	case p.numbered: // only the right can have changed
 	case p.byID:
@@ -118,13 +118,13 @@ func (c *Caller) topicOf(right api.Right, p *PartitionRef) (t Topic, err error) 
 }
 
 // checkNumber checks that a partition exists, and that the caller has a right on its topic.
-func (c *Caller) checkNumber(right api.Right, number uint32) error {
+func (c *Caller) checkNumber(right api.Permission, number uint32) error {
 	b := c.broker
 	if c.Err != nil || number == wire.WholeLog {
 		return c.CheckAdministrator()
 	}
 	if _, err := b.catalog.Usage(number); err != nil {
-		return b.Fault(err)
+		return b.Error(err)
 	}
 	if c.Administrator() { // has all rights on other topics, so their names do not matter
 		if name, reserved := b.names.reserved(b.catalog, number); reserved {
@@ -134,14 +134,14 @@ func (c *Caller) checkNumber(right api.Right, number uint32) error {
 	}
 	name, exists := b.names.lookup(b.catalog, number)
 	if !exists {
-		return b.Fault(catalog.ErrUnknown)
+		return b.Error(catalog.ErrUnknown)
 	}
 	return c.CheckTopic(right, name)
 }
 
 // ResolveOnLeader is like Resolve, for requests that only the leader answers. It refuses an unknown partition only on the leader
 // and after a barrier, because a new leader may not have applied all changes of topics yet.
-func (c *Caller) ResolveOnLeader(right api.Right, p *PartitionRef) (uint32, error) {
+func (c *Caller) ResolveOnLeader(right api.Permission, p *PartitionRef) (uint32, error) {
 	number, err := c.Resolve(right, p)
 	if err == nil || c.caughtUp || !mayExist(err) {
 		return number, err
@@ -149,7 +149,7 @@ func (c *Caller) ResolveOnLeader(right api.Right, p *PartitionRef) (uint32, erro
 	if err := c.CheckLeader(); err != nil {
 		return 0, err
 	}
-	if _, err := c.broker.barrier(c.broker.Limits.Aborted); err != nil {
+	if _, err := c.broker.readIndex(c.broker.Limits.Aborted); err != nil {
 		return 0, err
 	}
 	c.caughtUp = true
@@ -159,16 +159,16 @@ func (c *Caller) ResolveOnLeader(right api.Right, p *PartitionRef) (uint32, erro
 
 // mayExist reports whether an error of Resolve could be due to a node that lags.
 func mayExist(err error) bool {
-	return errors.Is(err, fault.UnknownTopic) || errors.Is(err, fault.UnknownTopicID) || errors.Is(err, catalog.ErrIncomplete)
+	return errors.Is(err, errcode.UnknownTopic) || errors.Is(err, errcode.UnknownTopicID) || errors.Is(err, catalog.ErrIncomplete)
 }
 
 // Bounds say which records of a partition readers see.
 type Bounds = catalog.View
 
 // Bounds returns the bounds of a partition on this node. It needs the right describe.
-func (c *Caller) Bounds(p PartitionRef) (Bounds, error) { return c.bounds(api.RightDescribe, &p) }
+func (c *Caller) Bounds(p PartitionRef) (Bounds, error) { return c.bounds(api.PermissionDescribe, &p) }
 
-func (c *Caller) bounds(right api.Right, p *PartitionRef) (Bounds, error) {
+func (c *Caller) bounds(right api.Permission, p *PartitionRef) (Bounds, error) {
 	r := resolver{caller: c, right: right}
 	return r.bounds(p)
 }
@@ -186,7 +186,7 @@ func (r *resolver) bounds(p *PartitionRef) (Bounds, error) {
 	if p.byID && errors.Is(err, catalog.ErrUnknown) { // the topic was deleted after p was resolved
 		return Bounds{}, errUnknownTopicID
 	}
-	return bounds, c.broker.Fault(err)
+	return bounds, c.broker.Error(err)
 }
 
 // logBounds returns the bounds of the whole log, in global offsets. It begins after its last tiered record.
@@ -196,14 +196,14 @@ func (b *Broker) logBounds() Bounds {
 	return Bounds{Usage: u, Stable: max(u.Start, min(u.End, b.catalog.LogView().FirstOpen))}
 }
 
-// StableEnd returns the global offset up to which fetches of the whole log get records. It needs no right.
-func (c *Caller) StableEnd() uint64 { return c.broker.logBounds().Stable }
+// LastStableOffset returns the global offset up to which fetches of the whole log get records. It needs no right.
+func (c *Caller) LastStableOffset() uint64 { return c.broker.logBounds().Stable }
 
 // PartitionName returns the topic of a partition and its index there, if it exists and the caller may describe it.
 func (c *Caller) PartitionName(number uint32) (topic string, index int32, ok bool) {
 	t, _ := c.broker.catalog.TopicOf(number)
 	at, found := slices.BinarySearch(t.Partitions, number)
-	return t.Name, int32(at), found && c.May(api.RightDescribe, t.Name)
+	return t.Name, int32(at), found && c.Allows(api.PermissionDescribe, t.Name)
 }
 
 // Stored returns the number of offsets that readers of a topic see, and about the length of their batches. It is cheap. The caller
@@ -231,17 +231,17 @@ func (c *Caller) TieredSize(number uint32) uint64 {
 	return uint64(objects.Bytes())
 }
 
-// LocalStart returns the offset before which the records of a partition are in the bucket, or 0 if none is. It needs the right describe.
-func (c *Caller) LocalStart(p PartitionRef) (uint64, error) {
-	number, err := c.Resolve(api.RightDescribe, &p)
+// LocalLogStartOffset returns the offset before which the records of a partition are in the bucket, or 0 if none is. It needs the right describe.
+func (c *Caller) LocalLogStartOffset(p PartitionRef) (uint64, error) {
+	number, err := c.Resolve(api.PermissionDescribe, &p)
 	if err != nil {
 		return 0, err
 	}
 	objects, err := c.broker.catalog.Objects().Live(number)
-	return objects.End(), c.broker.Fault(err)
+	return objects.End(), c.broker.Error(err)
 }
 
-// localStart is like [Caller.LocalStart], and returns 0 if the node cannot tell.
+// localStart is like [Caller.LocalLogStartOffset], and returns 0 if the node cannot tell.
 func (b *Broker) localStart(number uint32) uint64 {
 	objects, _ := b.catalog.Objects().Live(number)
 	return objects.End()

@@ -27,7 +27,7 @@ type PartitionProducers struct {
 func (c *Caller) Producers(partitions []PartitionRef) ([]PartitionProducers, error) {
 	result, numbers := make([]PartitionProducers, len(partitions)), make([]uint32, len(partitions))
 	for i := range partitions {
-		numbers[i], result[i].Err = c.Resolve(api.RightRead, &partitions[i])
+		numbers[i], result[i].Err = c.Resolve(api.PermissionRead, &partitions[i])
 	}
 	leave, err := c.Meter.EnterScan()
 	if err != nil {

@@ -45,7 +45,7 @@ type Span struct {
 // Batches passes the first batches of a span to visit. They are valid during the call. It returns the offset at which the span continues:
 // visit has got all records before it. It needs the right read.
 func (c *Caller) Batches(s Span, visit func([]storage.PartitionBatch)) (next uint64, err error) {
-	bounds, err := c.bounds(api.RightRead, &s.Partition)
+	bounds, err := c.bounds(api.PermissionRead, &s.Partition)
 	if err != nil {
 		return s.From, err
 	}
@@ -71,7 +71,7 @@ func (c *Caller) Batches(s Span, visit func([]storage.PartitionBatch)) (next uin
 		err = read()
 	}
 	if err != nil {
-		return s.From, c.broker.Fault(err)
+		return s.From, c.broker.Error(err)
 	}
 	return next, nil
 }
@@ -122,13 +122,13 @@ func (c *Caller) CheckBatch(b *Batch) error {
 	defer c.Meter.FreeBatch()
 	var a Append
 	c.admit(&a, b, new(batchChecks))
-	return cmp.Or(a.Err, c.broker.Fault(c.broker.Node.RefusalOfRecords()))
+	return cmp.Or(a.Err, c.broker.Error(c.broker.Node.RefusalOfRecords()))
 }
 
 // CheckRecord returns an error unless the caller may append a record without a timestamp to a partition. It returns the length of the
 // longest batch that the partition accepts, without its frame.
 func (c *Caller) CheckRecord(p PartitionRef, rec *batch.Record) (maxBody int, err error) {
-	number, err := c.Resolve(api.RightWrite, &p)
+	number, err := c.Resolve(api.PermissionWrite, &p)
 	if err != nil {
 		return 0, err
 	}

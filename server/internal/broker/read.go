@@ -8,7 +8,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/server/internal/cluster"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -20,7 +20,7 @@ const NoTime = partition.NoTime
 
 // Record returns one committed record without its headers. It needs the right read. The record is valid until the lease is released.
 func (c *Caller) Record(p PartitionRef, offset uint64) (batch.Record, storage.Lease, error) {
-	number, err := c.Resolve(api.RightRead, &p)
+	number, err := c.Resolve(api.PermissionRead, &p)
 	if err != nil {
 		return batch.Record{}, storage.Lease{}, err
 	}
@@ -29,7 +29,7 @@ func (c *Caller) Record(p PartitionRef, offset uint64) (batch.Record, storage.Le
 		rec, lease, err = c.committed().Record(number, offset, c.Meter.ReserveBatch)
 	}
 	if err != nil {
-		return rec, lease, c.broker.Fault(err)
+		return rec, lease, c.broker.Error(err)
 	}
 	c.broker.sentRecords.Add(1)
 	return rec, lease, nil
@@ -38,7 +38,7 @@ func (c *Caller) Record(p PartitionRef, offset uint64) (batch.Record, storage.Le
 // OffsetForTime returns the offset and the timestamp of a partition's first record with a timestamp of at least ms, or else the
 // partition's end and NoTime. It needs the right describe. For the whole log, it returns no timestamp.
 func (c *Caller) OffsetForTime(p PartitionRef, ms int64) (offset uint64, at int64, err error) {
-	if _, err := c.Resolve(api.RightDescribe, &p); err != nil {
+	if _, err := c.Resolve(api.PermissionDescribe, &p); err != nil {
 		return 0, NoTime, err
 	}
 	err = c.timedScan(func() (err error) {
@@ -51,7 +51,7 @@ func (c *Caller) OffsetForTime(p PartitionRef, ms int64) (offset uint64, at int6
 // searchFault explains the error of a search by time that has got as far as offset.
 func searchFault(err error, ms int64, offset uint64) error {
 	if errors.Is(err, context.DeadlineExceeded) {
-		return fault.New(fault.SearchTooLong, "search for the first record from %v on: it took too long; it is not before offset %d",
+		return errcode.New(errcode.SearchTooLong, "search for the first record from %v on: it took too long; it is not before offset %d",
 			time.UnixMilli(ms).UTC(), offset)
 	}
 	return err
@@ -60,7 +60,7 @@ func searchFault(err error, ms int64, offset uint64) error {
 // LatestRecord returns the offset and the timestamp of a partition's first record with the greatest timestamp. Otherwise, it is like
 // OffsetForTime.
 func (c *Caller) LatestRecord(p PartitionRef) (offset uint64, at int64, err error) {
-	number, err := c.Resolve(api.RightDescribe, &p)
+	number, err := c.Resolve(api.PermissionDescribe, &p)
 	if err != nil {
 		return 0, NoTime, err
 	}
@@ -71,7 +71,7 @@ func (c *Caller) LatestRecord(p PartitionRef) (offset uint64, at int64, err erro
 		return err
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
-		err = fault.New(fault.SearchTooLong, "search for the greatest timestamp: it took too long")
+		err = errcode.New(errcode.SearchTooLong, "search for the greatest timestamp: it took too long")
 	}
 	return offset, at, err
 }
@@ -96,7 +96,7 @@ func (c *Caller) scan(read func() error) error {
 	if errors.Is(err, context.Canceled) {
 		return cluster.ErrUnavailable
 	}
-	return c.broker.Fault(err)
+	return c.broker.Error(err)
 }
 
 func (c *Caller) search(p *PartitionRef, ms int64) (offset uint64, at int64, err error) {

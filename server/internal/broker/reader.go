@@ -12,7 +12,7 @@ import (
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/partition"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -78,7 +78,7 @@ func (c *Caller) NewReader(topics []string, partition int) (*Reader, error) {
 	identity := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, cluster), uint64(partition))
 	var summed []byte
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(topics))) {
-		if err := c.CheckTopic(api.RightRead, name); err != nil {
+		if err := c.CheckTopic(api.PermissionRead, name); err != nil {
 			return nil, err
 		}
 		t, err := c.FindTopic(name)
@@ -89,7 +89,7 @@ func (c *Caller) NewReader(topics []string, partition int) (*Reader, error) {
 			if !c.caughtUp {
 				return nil, errBehind
 			}
-			return nil, fault.New(fault.UnknownTopic, "partition %d: %s has only the partitions 0 to %d", partition, name, len(t.Partitions)-1)
+			return nil, errcode.New(errcode.UnknownTopic, "partition %d: %s has only the partitions 0 to %d", partition, name, len(t.Partitions)-1)
 		}
 		places := len(t.Partitions)
 		if partition != AllPartitions {
@@ -100,7 +100,7 @@ func (c *Caller) NewReader(topics []string, partition int) (*Reader, error) {
 		}
 		policy, _ := c.broker.policy(t.Partitions[0])
 		r.topics = append(r.topics, readerTopic{t, policy.Compact})
-		if err := r.addPlaces(len(r.topics)-1, 0); err != nil {
+		if err := r.addPositions(len(r.topics)-1, 0); err != nil {
 			return nil, err
 		}
 		identity = binary.BigEndian.AppendUint32(identity, t.Partitions[0]) // a cluster never uses a number again
@@ -120,15 +120,15 @@ func (r *Reader) Memory() (n int) {
 	return n + len(r.places)*placeMemory
 }
 
-// addPlaces adds the selected partitions of a topic, from an index on.
-func (r *Reader) addPlaces(topic, from int) error {
+// addPositions adds the selected partitions of a topic, from an index on.
+func (r *Reader) addPositions(topic, from int) error {
 	for index := from; index < len(r.topics[topic].Partitions); index++ {
 		if r.partition == AllPartitions || r.partition == index {
 			r.places = append(r.places, place{topic: int32(topic), index: int32(index)})
 		}
 	}
 	if len(r.places) > maxReaderPartitions {
-		return fault.New(fault.InvalidPartitions, "a read can have at most %d partitions: name fewer topics", maxReaderPartitions)
+		return errcode.New(errcode.InvalidPartitions, "a read can have at most %d partitions: name fewer topics", maxReaderPartitions)
 	}
 	return nil
 }
@@ -138,14 +138,14 @@ func (r *Reader) addNewPartitions() (added bool, err error) {
 	before := len(r.places)
 	for i, old := range r.topics {
 		t, err := r.caller.Topic(old.Name)
-		if errors.Is(err, fault.UnknownTopic) || err == nil && t.Partitions[0] != old.Partitions[0] {
-			return false, fault.New(fault.UnknownTopic, "topic %q was deleted", old.Name)
+		if errors.Is(err, errcode.UnknownTopic) || err == nil && t.Partitions[0] != old.Partitions[0] {
+			return false, errcode.New(errcode.UnknownTopic, "topic %q was deleted", old.Name)
 		}
 		if err != nil {
 			return false, err
 		}
 		r.topics[i].Topic = t
-		if err := r.addPlaces(i, len(old.Partitions)); err != nil {
+		if err := r.addPositions(i, len(old.Partitions)); err != nil {
 			return false, err
 		}
 	}
@@ -168,16 +168,16 @@ func (r *Reader) Remaining() (before, after uint64) {
 	return before, after
 }
 
-// eachPlace calls do with each partition and its bounds, as a scan. It may repeat calls: see [Caller.EachPartition]. After damage, it
+// eachPosition calls do with each partition and its bounds, as a scan. It may repeat calls: see [Caller.EachPartition]. After damage, it
 // begins again.
-func (r *Reader) eachPlace(do func(p *place, number uint32, b Bounds) error) error {
+func (r *Reader) eachPosition(do func(p *place, number uint32, b Bounds) error) error {
 	c := r.caller
 	return c.scan(func() error {
-		began, topics := time.Now(), resolver{caller: c, right: api.RightRead}
+		began, topics := time.Now(), resolver{caller: c, right: api.PermissionRead}
 		c.downloads.waited = 0
 		return c.EachPartition(len(r.places), func(i int) error {
 			if time.Since(began)-c.downloads.waited > c.broker.Limits.Timeouts.Frame {
-				return fault.New(fault.SearchTooLong, "the search in %s has taken too long: retry, or read fewer", units.Count(len(r.places), "partition"))
+				return errcode.New(errcode.SearchTooLong, "the search in %s has taken too long: retry, or read fewer", units.Count(len(r.places), "partition"))
 			}
 			ref := r.ref(&r.places[i])
 			bounds, err := topics.bounds(&ref)
@@ -199,7 +199,7 @@ func (r *Reader) move(p *place, to uint64) {
 
 // seek moves the reader to a global offset.
 func (r *Reader) seek(global uint64) error {
-	err := r.eachPlace(func(p *place, number uint32, b Bounds) (err error) {
+	err := r.eachPosition(func(p *place, number uint32, b Bounds) (err error) {
 		offset := b.Start
 		if global > 0 {
 			offset, err = r.caller.committed().OffsetAt(number, global, b.Start, b.End)
@@ -230,7 +230,7 @@ func (r *Reader) SeekTime(ms int64) error {
 // seekFirst moves the reader to the earliest of the offsets that choose returns for the partitions.
 func (r *Reader) seekFirst(choose func(*place, Bounds) (uint64, error)) error {
 	first := r.caller.broker.appliedEnd()
-	err := r.eachPlace(func(p *place, number uint32, b Bounds) error {
+	err := r.eachPosition(func(p *place, number uint32, b Bounds) error {
 		offset, err := choose(p, b)
 		if err != nil || offset == b.End {
 			return err
@@ -249,7 +249,7 @@ func (r *Reader) seekFirst(choose func(*place, Bounds) (uint64, error)) error {
 
 // appliedEnd returns the global offset up to which the partitions' bounds include all records. The log can be ahead of the catalog.
 func (b *Broker) appliedEnd() uint64 {
-	if place, err := b.Log.PlaceAfter(b.catalog.Applied()); err == nil {
+	if place, err := b.Log.PositionAfter(b.catalog.Applied()); err == nil {
 		return min(place.Offset, b.Log.EndOffset())
 	}
 	return b.Log.EndOffset()
@@ -258,10 +258,10 @@ func (b *Broker) appliedEnd() uint64 {
 // SeekOffset moves the reader before an offset of its only partition. With several partitions, the offset must be 0.
 func (r *Reader) SeekOffset(offset uint64) error {
 	if len(r.places) > 1 && offset > 0 {
-		return fault.New(fault.OutOfRange, "offset %d: name one of the %s, which have their own offsets", offset, units.Count(len(r.places), "partition"))
+		return errcode.New(errcode.OutOfRange, "offset %d: name one of the %s, which have their own offsets", offset, units.Count(len(r.places), "partition"))
 	}
 	r.pinned, r.cursor.Global = true, math.MaxUint64
-	return r.eachPlace(func(p *place, number uint32, b Bounds) error {
+	return r.eachPosition(func(p *place, number uint32, b Bounds) error {
 		if offset > b.End && !r.caller.caughtUp {
 			return errBehind
 		}
@@ -284,7 +284,7 @@ func (r *Reader) SeekCursor(c Cursor) error {
 		if !r.caller.caughtUp {
 			return errBehind
 		}
-		return fault.New(fault.OutOfRange, "the cursor is not for these partitions, or a topic was created again, or the cluster was restored: begin without it")
+		return errcode.New(errcode.OutOfRange, "the cursor is not for these partitions, or a topic was created again, or the cluster was restored: begin without it")
 	}
 	if err := r.seek(c.Global); err != nil {
 		return err
@@ -304,7 +304,7 @@ func (r *Reader) checkRemoved(cursorSum uint64) error {
 	}
 	removalReachesCursor := slices.ContainsFunc(r.places, r.atRaisedStart)
 	// The cursor may be from a node that has already cleaned aborted records away, and so has not counted them.
-	if err := r.eachPlace(r.backOverAborted); err != nil {
+	if err := r.eachPosition(r.backOverAborted); err != nil {
 		return err
 	}
 	// If the sum is too small now, the cursor has counted the aborted records, so they do not explain why the sum was too large.
@@ -325,7 +325,7 @@ func (r *Reader) atRaisedStart(p place) bool {
 	return bounds.Start > 0 && p.offset <= bounds.Start
 }
 
-var errRemoved = fault.New(fault.OutOfRange, "retention or a trim has removed records that were not read yet: begin again at the start")
+var errRemoved = errcode.New(errcode.OutOfRange, "retention or a trim has removed records that were not read yet: begin again at the start")
 
 // Forward visits some of the records after the cursor. At the end of the log, it blocks for at most wait. It reports whether
 // the reader has moved, or the caller should try again at once. The error may be that of the connection.
@@ -340,7 +340,7 @@ func (r *Reader) Forward(wait time.Duration, visit Visit) (moved bool, err error
 	if err := c.Meter.Take(len(r.places) * (waitingMemory + answeredMemory)); err != nil {
 		return false, err
 	}
-	f := c.NewFetch(len(r.places), FetchOptions{MaxBytes: longAnswer, MinBytes: 1, Wait: wait, InOrder: true})
+	f := c.NewFetch(len(r.places), FetchOptions{MaxBytes: longResponse, MinBytes: 1, Wait: wait, InOrder: true})
 	defer f.Release()
 	for i := range r.places {
 		f.Partitions = append(f.Partitions, FetchPartition{Ref: r.ref(&r.places[i]), Offset: r.places[i].offset})
@@ -367,12 +367,12 @@ func (r *Reader) Forward(wait time.Duration, visit Visit) (moved bool, err error
 		more, err = r.visitRun(p, &f.Answer[i], visit)
 		moved = moved || p.offset != before
 	}
-	return moved || !more, c.broker.Fault(err)
+	return moved || !more, c.broker.Error(err)
 }
 
 // visitRun visits the records that the answer to a fetch has for a partition.
 func (r *Reader) visitRun(p *place, run *Fetched, visit Visit) (more bool, err error) {
-	removed := errors.Is(run.Err, fault.OutOfRange) && p.offset < run.Start
+	removed := errors.Is(run.Err, errcode.OutOfRange) && p.offset < run.Start
 	switch {
 	case removed && r.pinned && !r.topics[p.topic].compacted:
 		return false, errRemoved

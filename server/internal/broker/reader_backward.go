@@ -32,7 +32,7 @@ func (r *Reader) Backward(deadline time.Time, visit Visit) error {
 		return err
 	}
 	lastOf := map[*place]lastRecord{}
-	err := r.eachPlace(func(p *place, _ uint32, _ Bounds) error {
+	err := r.eachPosition(func(p *place, _ uint32, _ Bounds) error {
 		last, found, err := r.findLast(p)
 		if found {
 			lastOf[p] = last
@@ -56,7 +56,7 @@ func (r *Reader) Backward(deadline time.Time, visit Visit) error {
 		}
 	}
 	r.cursor.Sum = r.sum
-	return c.broker.Fault(err)
+	return c.broker.Error(err)
 }
 
 // backward returns the reader for the batches before the cursor.

@@ -27,7 +27,7 @@ var scrubStart = rand.Float64()
 func (b *Broker) foundDamage(e *storage.CorruptionError) (needsCopy bool) {
 	needsCopy = strings.HasSuffix(e.Path, ".log")
 	if needsCopy {
-		b.badPlaces.CompareAndSwap(0, 1)
+		b.badPositions.CompareAndSwap(0, 1)
 	}
 	b.Node.Damaged(e)
 	return needsCopy
@@ -79,7 +79,7 @@ func (b *Broker) Scrub() {
 	case err != nil:
 		b.Logger.Warn("scrub failed", "err", err)
 	default:
-		b.badPlaces.Store(damaged)
+		b.badPositions.Store(damaged)
 		b.Logger.Info("scrub finished", "bytes", report.Bytes, "records", report.Records, "damaged", len(report.Damage), "took", time.Since(began).Round(time.Millisecond))
 	}
 }

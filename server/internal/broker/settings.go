@@ -8,7 +8,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -99,7 +99,7 @@ func (c *Caller) DefaultSettings() []Setting { return slices.Clone(c.settingDefa
 
 // Settings returns all settings of a topic: its own ones, and the defaults for the others. It needs the right describe-configs.
 func (c *Caller) Settings(name string) ([]Setting, error) {
-	if err := c.CheckTopic(api.RightDescribeConfigs, name); err != nil {
+	if err := c.CheckTopic(api.PermissionDescribeConfigs, name); err != nil {
 		return nil, err
 	}
 	own, exists := c.broker.catalog.Settings(name)
@@ -108,7 +108,7 @@ func (c *Caller) Settings(name string) ([]Setting, error) {
 	}
 	all := c.DefaultSettings()
 	for _, v := range own {
-		all[v.Setting-1].Value, all[v.Setting-1].Own = v.Value, true
+		all[v.Setting-1].Value, all[v.Setting-1].Overridden = v.Value, true
 	}
 	return all, nil
 }
@@ -124,21 +124,21 @@ func (c *Caller) parseSettings(changes []SettingChange) (values []catalog.Settin
 	for _, ch := range changes {
 		setting, err := catalog.FindSetting(ch.Name)
 		if err != nil {
-			return nil, nil, c.broker.Fault(err)
+			return nil, nil, c.broker.Error(err)
 		}
 		if slices.ContainsFunc(values, func(v catalog.SettingValue) bool { return v.Setting == setting }) {
-			return nil, nil, fault.New(fault.InvalidSetting, "%s occurs twice", setting)
+			return nil, nil, errcode.New(errcode.InvalidSetting, "%s occurs twice", setting)
 		}
 		v, err := catalog.SettingValue{Setting: setting, Value: ch.Value, Op: ch.Op}.Normalize()
 		if err != nil {
-			return nil, nil, c.broker.Fault(err)
+			return nil, nil, c.broker.Error(err)
 		}
 		if ch.Op == SetSetting && setting == catalog.MinInSyncReplicas {
 			copies, _ := strconv.Atoi(v.Value) // it was checked
 			unkept = cmp.Or(unkept, c.checkMinInSync(copies))
 		}
 		if v.Setting == catalog.RemoteStorage && v.Value == "true" && !c.broker.Node.HasBucket() {
-			return nil, nil, fault.New(fault.InvalidSetting, "%s=true: the server has no bucket: start each node with --bucket", setting)
+			return nil, nil, errcode.New(errcode.InvalidSetting, "%s=true: the server has no bucket: start each node with --bucket", setting)
 		}
 		values = append(values, v)
 	}
@@ -149,7 +149,7 @@ func (c *Caller) parseSettings(changes []SettingChange) (values []catalog.Settin
 // value above the number of replicas means all of them.
 func (c *Caller) checkMinInSync(copies int) error {
 	if d := c.settingDefaults(); min(copies, d.voters) > d.quorum {
-		return fault.New(fault.InvalidSetting, "min.insync.replicas=%d: must be at most %d, the quorum in cluster.conf", copies, d.quorum)
+		return errcode.New(errcode.InvalidSetting, "min.insync.replicas=%d: must be at most %d, the quorum in cluster.conf", copies, d.quorum)
 	}
 	return nil
 }

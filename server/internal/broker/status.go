@@ -29,7 +29,7 @@ func (c *Caller) Status() (api.Status, error) {
 	b, m := c.broker, c.broker.Log.Metrics()
 	st := api.Status{
 		Storage: storage.Version, Protocol: wire.ProtocolVersion, Uptime: time.Since(b.Limits.Started).Seconds(), Sync: b.Sync.String(),
-		FirstOffset: m.FirstOffset, FirstChainOffset: b.Log.FirstPlace().Offset, CommittedOffset: m.EndOffset, EndOffset: m.EndOffset,
+		FirstOffset: m.FirstOffset, FirstHashOffset: b.Log.FirstPosition().Offset, CommittedOffset: m.EndOffset, EndOffset: m.EndOffset,
 		LastIndex: m.LastIndex, DurableIndex: m.DurableIndex, Segments: m.Segments, FileBytes: m.FileBytes,
 		MaxConnections: b.Limits.Plan.Connections, Topics: api.TopicsStatus{MaxPartitions: b.Limits.Plan.Partitions}, Limits: b.limitsStatus(),
 	}
@@ -53,16 +53,16 @@ func (c *Caller) Status() (api.Status, error) {
 			st.Warnings = append(st.Warnings, refusal.Problem)
 		}
 	}
-	if n := b.badPlaces.Load(); n > 0 && st.Role == api.RoleAlone { // the node forgets damage that it cannot repair
+	if n := b.badPositions.Load(); n > 0 && st.Role == api.RoleAlone { // the node forgets damage that it cannot repair
 		st.Cluster.Damaged = int(n)
 		st.Warnings = append(st.Warnings, "the log is damaged, and a single server cannot repair it: restore a backup, or stop the server and run zue-server salvage")
 	}
 	st.Erasure = b.erasureStatus()
-	st.Security.LoginRequired = b.Users.LoginRequired()
+	st.Security.AuthRequired = b.Users.AuthRequired()
 	b.Keys.Describe(&st)
 	b.Describe(&st)
 	st.Transactions.AbortedRanges, st.Transactions.MaxAbortedRanges = b.catalog.Transactions().AbortedRanges(), catalog.MaxAborted
-	if oldest := st.Transactions.Oldest; oldest != nil && !c.MayUseTransactionalID(api.RightDescribe, oldest.ID) {
+	if oldest := st.Transactions.Oldest; oldest != nil && !c.MayUseTransactionalID(api.PermissionDescribe, oldest.ID) {
 		oldest.ID = ""
 	}
 	return st, nil
@@ -77,7 +77,7 @@ func (b *Broker) erasureStatus() api.ErasureStatus {
 		st.SlowTopics = append(st.SlowTopics, api.SlowTopic{Name: t.Name, Reason: t.Reason.String()})
 	}
 	if delay.Err != nil {
-		st.Obstacle = delay.Err.Error()
+		st.CleanerError = delay.Err.Error()
 	}
 	b.snapshots.Range(func(snap, _ any) bool {
 		st.BackupHolds = b.Log.HoldsRemoved(snap.(*storage.Snapshot))
@@ -187,7 +187,7 @@ func (b *Broker) Health(ready bool) []Check {
 	}
 	checks = append(checks, Check{"leader", err})
 	if err == nil {
-		_, err = b.Node.Barrier(ctx)
+		_, err = b.Node.ReadIndex(ctx)
 		if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, core.ErrNoLeader) {
 			err = errors.New("this node lacks records that others have, or cannot reach the leader")
 		}

@@ -14,7 +14,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/statelog"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
@@ -24,7 +24,7 @@ const (
 	// listPage is the number of topics that are listed with one lock of the catalog.
 	listPage = 1000
 	// Approximate memory, in bytes, for a refused change, and for one of its settings.
-	changeMemory  = limit.TextFactor * fault.MaxMessage
+	changeMemory  = limit.TextFactor * errcode.MaxMessage
 	settingMemory = 200
 )
 
@@ -38,7 +38,7 @@ func (t Topic) Partition(index int) PartitionRef {
 
 // Topic returns a topic as this node knows it. It needs the right describe.
 func (c *Caller) Topic(name string) (Topic, error) {
-	if err := c.CheckTopic(api.RightDescribe, name); err != nil {
+	if err := c.CheckTopic(api.PermissionDescribe, name); err != nil {
 		return Topic{}, err
 	}
 	if t, exists := c.broker.catalog.Lookup(name); exists {
@@ -53,19 +53,19 @@ func (c *Caller) Topic(name string) (Topic, error) {
 // FindTopic is like Topic, but says that a topic does not exist only after a barrier.
 func (c *Caller) FindTopic(name string) (Topic, error) {
 	t, err := c.Topic(name)
-	if errors.Is(err, fault.UnknownTopic) && c.CatchUp() {
+	if errors.Is(err, errcode.UnknownTopic) && c.CatchUp() {
 		t, err = c.Topic(name)
 	}
 	switch {
-	case !errors.Is(err, fault.UnknownTopic):
+	case !errors.Is(err, errcode.UnknownTopic):
 		return t, err
 	case !c.caughtUp:
-		return t, fault.New(fault.Overloaded, "this node has no topic %q, but has not caught up with a leader: retry, or try another node", name)
+		return t, errcode.New(errcode.Overloaded, "this node has no topic %q, but has not caught up with a leader: retry, or try another node", name)
 	}
-	return t, fault.New(fault.UnknownTopic, "there is no topic %q", name)
+	return t, errcode.New(errcode.UnknownTopic, "there is no topic %q", name)
 }
 
-var errUnknownTopic = fault.New(fault.UnknownTopic, "the topic does not exist")
+var errUnknownTopic = errcode.New(errcode.UnknownTopic, "the topic does not exist")
 
 // TopicID identifies a topic for ever. A topic that is created again, also in another cluster, has another id.
 type TopicID = catalog.TopicID
@@ -85,21 +85,21 @@ func (c *Caller) TopicByID(id TopicID) (Topic, error) {
 	switch {
 	case !exists:
 		return Topic{}, cmp.Or(c.CheckCatalog(), error(errUnknownTopicID))
-	case !c.May(api.RightDescribe, t.Name):
+	case !c.Allows(api.PermissionDescribe, t.Name):
 		return Topic{}, cmp.Or(c.Err, error(errHiddenTopic))
 	}
 	return Topic(t), nil
 }
 
 var (
-	errUnknownTopicID = fault.New(fault.UnknownTopicID, "no topic has this id")
-	errHiddenTopic    = fault.New(fault.TopicForbidden, "the user lacks the right describe on the topic with this id") // keeps its name secret
+	errUnknownTopicID = errcode.New(errcode.UnknownTopicID, "no topic has this id")
+	errHiddenTopic    = errcode.New(errcode.TopicForbidden, "the user lacks the right describe on the topic with this id") // keeps its name secret
 )
 
 // CheckName returns a fault unless a topic can have this name.
 func CheckName(name string) error {
 	if err := catalog.CheckName(name); err != nil {
-		return fault.New(fault.InvalidTopic, "%w", err)
+		return errcode.New(errcode.InvalidTopic, "%w", err)
 	}
 	return nil
 }
@@ -109,7 +109,7 @@ func (c *Caller) CheckCatalog() error {
 	if c.Err != nil || c.broker.catalog.Complete() {
 		return c.Err
 	}
-	return c.broker.Fault(catalog.ErrIncomplete)
+	return c.broker.Error(catalog.ErrIncomplete)
 }
 
 // Topics returns the topics that the caller may describe, and whose names are greater than after, in order. To visit many, the
@@ -117,7 +117,7 @@ func (c *Caller) CheckCatalog() error {
 func (c *Caller) Topics(after string) iter.Seq[Topic] {
 	return func(yield func(Topic) bool) {
 		for t := range allTopics(c.broker.catalog, after) {
-			if c.May(api.RightDescribe, t.Name) && !yield(Topic(t)) {
+			if c.Allows(api.PermissionDescribe, t.Name) && !yield(Topic(t)) {
 				return
 			}
 		}
@@ -171,8 +171,8 @@ type Change struct {
 }
 
 var (
-	errManyChanges   = fault.New(fault.InvalidRequest, "a request can change at most %d topics", api.MaxTopics)
-	errPartitionRate = fault.New(fault.InvalidTopic,
+	errManyChanges   = errcode.New(errcode.InvalidRequest, "a request can change at most %d topics", api.MaxTopics)
+	errPartitionRate = errcode.New(errcode.InvalidTopic,
 		"this user has created too many partitions, and may create only %d per second: retry later", limit.PartitionsPerSecond)
 )
 
@@ -180,10 +180,10 @@ var catalogOps = map[api.TopicOp]catalog.Op{
 	api.CreateTopic: catalog.Create, api.DeleteTopic: catalog.Delete, api.GrowTopic: catalog.Grow, api.AlterTopic: catalog.Alter,
 }
 
-// changeRights has the right that each kind of change needs.
-var changeRights = map[catalog.Op]api.Right{
-	catalog.Create: api.RightCreate, catalog.Delete: api.RightDelete, catalog.Grow: api.RightAlter,
-	catalog.Alter: api.RightAlterConfigs, catalog.Replace: api.RightAlterConfigs,
+// changePermissions has the right that each kind of change needs.
+var changePermissions = map[catalog.Op]api.Permission{
+	catalog.Create: api.PermissionCreate, catalog.Delete: api.PermissionDelete, catalog.Grow: api.PermissionAlter,
+	catalog.Alter: api.PermissionAlterConfigs, catalog.Replace: api.PermissionAlterConfigs,
 }
 
 // CheckTopicChange checks that the caller has the right for a change.
@@ -195,7 +195,7 @@ func (c *Caller) authorizeChange(ch *catalog.Change) error {
 	if ch.Import && !c.Administrator() {
 		return c.CheckAdministrator()
 	}
-	return c.CheckTopic(cmp.Or(changeRights[ch.Op], api.RightAdmin), ch.Name)
+	return c.CheckTopic(cmp.Or(changePermissions[ch.Op], api.PermissionAdmin), ch.Name)
 }
 
 // ChangeTopics creates, deletes and changes topics, as far as the caller has the rights. The changes are independent of each
@@ -257,12 +257,12 @@ func (c *Caller) checkChange(ch *Change) (checked catalog.Change, err error) {
 	case ch.Op != api.CreateTopic:
 		return checked, err
 	case exists && err != nil: // many programs create their topics at each start, and ignore only this error
-		return checked, c.broker.Fault(fmt.Errorf("%w: %q", catalog.ErrExists, ch.Name))
+		return checked, c.broker.Error(fmt.Errorf("%w: %q", catalog.ErrExists, ch.Name))
 	case exists:
 		return checked, nil // the leader decides
 	}
 	if c.broker.catalog.Namesake(ch.Name) != "" {
-		return checked, fault.New(fault.InvalidTopic, "name %q: a topic has the same name, except for '.' and '_', which Kafka forbids", ch.Name)
+		return checked, errcode.New(errcode.InvalidTopic, "name %q: a topic has the same name, except for '.' and '_', which Kafka forbids", ch.Name)
 	}
 	return checked, err
 }
@@ -270,11 +270,11 @@ func (c *Caller) checkChange(ch *Change) (checked catalog.Change, err error) {
 // CreateOffsetsTopic creates [wire.OffsetsTopic] unless it exists, which otherwise the first request of a group does. It needs
 // the right describe on that topic.
 func (c *Caller) CreateOffsetsTopic() error {
-	if _, err := c.Topic(wire.OffsetsTopic); !errors.Is(err, fault.UnknownTopic) {
+	if _, err := c.Topic(wire.OffsetsTopic); !errors.Is(err, errcode.UnknownTopic) {
 		return err
 	}
 	refused, err := c.changeWithinLimits(topicChanges{Administrator: true, Changes: []catalog.Change{statelog.Creation(wire.OffsetsTopic)}})
-	if err == nil && refused[0] != nil && refused[0].Kind != fault.TopicExists {
+	if err == nil && refused[0] != nil && refused[0].Kind != errcode.TopicExists {
 		return refused[0]
 	}
 	return err
@@ -282,7 +282,7 @@ func (c *Caller) CreateOffsetsTopic() error {
 
 // changeWithinLimits applies the limits of the caller's user, on the node that the client has asked. They spare administrators,
 // which can delete all topics anyway.
-func (c *Caller) changeWithinLimits(request topicChanges) (refused []*fault.Error, err error) {
+func (c *Caller) changeWithinLimits(request topicChanges) (refused []*errcode.Error, err error) {
 	limits, owner, size := c.broker.Limits, c.Meter.Owner(), 0
 	for i := range request.Changes {
 		size += changeMemory + len(request.Changes[i].Settings)*settingMemory
@@ -302,7 +302,7 @@ func (c *Caller) changeWithinLimits(request topicChanges) (refused []*fault.Erro
 	}
 	refused, forwarded, err := attempt(c, commitTopics, request)
 	if err == nil && len(refused) != len(request.Changes) {
-		err = fault.New(fault.IO, "the leader has answered %d of %s", len(refused), units.Count(len(request.Changes), "change"))
+		err = errcode.New(errcode.IO, "the leader has answered %d of %s", len(refused), units.Count(len(request.Changes), "change"))
 	}
 	if err != nil || request.DryRun {
 		return refused, err
@@ -313,7 +313,7 @@ func (c *Caller) changeWithinLimits(request topicChanges) (refused []*fault.Erro
 		}
 	}
 	if forwarded {
-		_, _ = c.broker.barrier(limits.Stopping) // the changes are committed even if this fails
+		_, _ = c.broker.readIndex(limits.Stopping) // the changes are committed even if this fails
 	}
 	return refused, nil
 }
@@ -337,33 +337,33 @@ func authorizeChanges(c *Caller, request topicChanges) error {
 	return nil
 }
 
-var commitTopics = api.Op[topicChanges, []*fault.Error]{Name: "topic.commit", OnLeader: true}
+var commitTopics = api.Op[topicChanges, []*errcode.Error]{Name: "topic.commit", OnLeader: true}
 
 // commitTopics returns nil or a fault for each change.
-func (c *Caller) commitTopics(request topicChanges) (refused []*fault.Error, err error) {
+func (c *Caller) commitTopics(request topicChanges) (refused []*errcode.Error, err error) {
 	if err := authorizeChanges(c, request); err != nil {
 		return nil, err
 	}
 	b := c.broker
 	grows := slices.ContainsFunc(request.Changes, func(ch catalog.Change) bool { return ch.Partitions > 0 })
 	if !request.Administrator || request.DryRun && grows { // the node itself refuses new partitions
-		if err := b.checkRoom(); err != nil {
+		if err := b.checkFreeSpace(); err != nil {
 			return nil, err
 		}
 	}
 	var errs []error
 	if !request.DryRun {
 		errs, err = b.appendChanges(c.Origin(), request.Changes)
-	} else if _, err = b.barrier(b.Limits.Stopping); err == nil {
+	} else if _, err = b.readIndex(b.Limits.Stopping); err == nil {
 		errs = b.catalog.Check(request.Changes)
 	}
-	refused = make([]*fault.Error, len(errs))
+	refused = make([]*errcode.Error, len(errs))
 	for i, e := range errs {
 		if errors.Is(e, catalog.ErrPartitions) && !request.DryRun {
 			b.Limits.Reached.Partitions.Add()
 		}
 		if e != nil {
-			refused[i] = fault.Of(b.Fault(e))
+			refused[i] = errcode.Of(b.Error(e))
 		}
 	}
 	return refused, err
@@ -389,19 +389,19 @@ func (b *Broker) appendChanges(origin Origin, changes []catalog.Change) (refused
 	return refused, err
 }
 
-// checkRoom returns a fault if the disks have room only for removing records. The node accepts trims and settings even then,
+// checkFreeSpace returns a fault if the disks have room only for removing records. The node accepts trims and settings even then,
 // and enough of them would fill the disks and stop all nodes. So only administrators may make them.
-func (b *Broker) checkRoom() error {
+func (b *Broker) checkFreeSpace() error {
 	st, err := b.Cluster.Status()
 	if err == nil && st.Full {
-		return b.Fault(fmt.Errorf("only an administrator may change topics now, and none may add partitions: %w", core.ErrDiskFull))
+		return b.Error(fmt.Errorf("only an administrator may change topics now, and none may add partitions: %w", core.ErrDiskFull))
 	}
 	return err
 }
 
 // OnlyCompacted reports whether a partition's cleanup.policy lacks "delete", and the caller may trim it.
 func (c *Caller) OnlyCompacted(p PartitionRef) bool {
-	number, err := c.Resolve(api.RightDelete, &p)
+	number, err := c.Resolve(api.PermissionDelete, &p)
 	policy, _, exists := c.broker.catalog.Policy(number)
 	return err == nil && exists && !policy.Delete
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -44,14 +44,14 @@ func (c *Caller) Trim(trims ...*Trim) {
 // checkTrim resolves the partition of a trim, and returns a fault if the caller may not trim it now.
 func (c *Caller) checkTrim(t *Trim) (err error) {
 	b, p := c.broker, &t.Partition
-	t.number, err = c.ResolveOnLeader(api.RightDelete, p)
+	t.number, err = c.ResolveOnLeader(api.PermissionDelete, p)
 	if err != nil {
 		return err
 	}
 	if c.Administrator() {
 		return nil
 	}
-	return b.checkRoom()
+	return b.checkFreeSpace()
 }
 
 // commitTrims appends trims, and sets their results.
@@ -69,7 +69,7 @@ func (c *Caller) commitTrims(trims []*Trim) {
 	}
 	a := core.NewControl(catalog.MoveStarts(0, starts...))
 	err := b.Node.Append(b.Limits.Aborted, a)
-	oneIsInvalid := errors.As(err, new(*storage.OffsetError)) || errors.Is(b.Fault(err), fault.UnknownTopic)
+	oneIsInvalid := errors.As(err, new(*storage.OffsetError)) || errors.Is(b.Error(err), errcode.UnknownTopic)
 	if half := len(trims) / 2; oneIsInvalid && half > 0 { // the core has refused all of them
 		c.commitTrims(trims[:half])
 		c.commitTrims(trims[half:])
@@ -80,6 +80,6 @@ func (c *Caller) commitTrims(trims []*Trim) {
 		b.logChangeAt(offset, c.Origin(), err, "partition trimmed", "topic", t.Partition.topic, "partition", t.Partition.index, "before", t.Before)
 		bounds, unknown := b.catalog.Usage(t.number)
 		t.Start = bounds.Start
-		t.Err = b.Fault(cmp.Or(err, unknown))
+		t.Err = b.Error(cmp.Or(err, unknown))
 	}
 }

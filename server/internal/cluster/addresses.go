@@ -13,8 +13,8 @@ import (
 // Clients get its announced addresses, which are not stored: the node sends them whenever it connects to another node.
 // So a restart changes them, and a wrong announcement cannot split the cluster. docs/guides/addresses.md describes them for users.
 
-// Own returns the addresses and the rack of this node. Address is empty if a single server has none.
-func (c *Cluster) Own() transport.Announcement { return c.announcement(c.o.Self) }
+// Overridden returns the addresses and the rack of this node. Address is empty if a single server has none.
+func (c *Cluster) Overridden() transport.Announcement { return c.announcement(c.o.Self) }
 
 // announcement returns what clients should know about a node.
 func (c *Cluster) announcement(id core.NodeID) transport.Announcement {
@@ -49,7 +49,7 @@ func validAddress(address string) string {
 
 // addressWarnings returns the mistakes in what the connected nodes have announced.
 func (c *Cluster) addressWarnings(links map[core.NodeID]peerLink) (w []string) {
-	self, own := c.o.Self, c.Own()
+	self, own := c.o.Self, c.Overridden()
 	for _, n := range c.list() {
 		a := c.peers.Announcement(uint16(n.ID))
 		switch {

@@ -18,7 +18,7 @@ import (
 	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/auth"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 const (
@@ -29,7 +29,7 @@ const (
 )
 
 // ErrUnavailable refuses a request because the node has stopped or is too busy.
-var ErrUnavailable = fault.New(fault.NotLeader, "this node is stopping or too busy: try another node")
+var ErrUnavailable = errcode.New(errcode.NotLeader, "this node is stopping or too busy: try another node")
 
 // Options configure a [Cluster]. All fields are required, except for Announcement.
 type Options struct {
@@ -222,7 +222,7 @@ func (c *Cluster) connect() {
 // Alone reports whether this was the only node of its cluster at the last look.
 func (c *Cluster) Alone() bool { return c.only.Load() }
 
-var errRemoved = fault.New(fault.NotLeader, "this node was removed from the cluster: use another node")
+var errRemoved = errcode.New(errcode.NotLeader, "this node was removed from the cluster: use another node")
 
 // CheckMember returns a fault if this node knows that it was removed from the cluster. Its records, topics and users no longer
 // change then.
@@ -246,8 +246,8 @@ func (c *Cluster) knows(id core.NodeID) bool {
 }
 
 // NotLeader returns the refusal of a request that only the leader can answer. leader is 0 if no leader is known.
-func (c *Cluster) NotLeader(leader core.NodeID) *fault.Error {
-	e := &fault.Error{Kind: fault.NotLeader}
+func (c *Cluster) NotLeader(leader core.NodeID) *errcode.Error {
+	e := &errcode.Error{Kind: errcode.NotLeader}
 	switch n := c.announcement(leader); {
 	case leader == 0:
 		e.Message = "this node is not the leader, and knows no leader: retry, or try another node"

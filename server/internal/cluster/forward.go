@@ -14,7 +14,7 @@ import (
 	"github.com/zue-log/zue/net/transport"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/core"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // A node forwards requests on the connections that the nodes keep for replication. So a forwarded request needs no login, and
@@ -29,7 +29,7 @@ const (
 	idSize = 8
 )
 
-var errNoAnswer = fault.New(fault.QuorumFailed, "the leader has not answered this node, and may have made the change: retry")
+var errNoResponse = errcode.New(errcode.QuorumFailed, "the leader has not answered this node, and may have made the change: retry")
 
 // forwards has the requests that wait for the leader's answer.
 type forwards struct {
@@ -63,17 +63,17 @@ func (c *Cluster) Forward(ctx context.Context, leader core.NodeID, request []byt
 	case <-time.After(forwardTimeout):
 	case <-ctx.Done():
 	}
-	return nil, errNoAnswer
+	return nil, errNoResponse
 }
 
 // sendForward sends a request or an answer to another node.
 func (c *Cluster) sendForward(t wire.Type, id forwardID, payload []byte) error {
 	frame := [][]byte{binary.LittleEndian.AppendUint64(make([]byte, wire.PeerHeaderSize), id.number), payload}
 	if err := wire.SealPeerFrame(t, frame); err != nil {
-		return fault.New(fault.TooLarge, "pass the request to the leader: %w", err)
+		return errcode.New(errcode.TooLarge, "pass the request to the leader: %w", err)
 	}
 	if !c.peers.Send(id.node, transport.Bulk, net.Buffers(frame), nil) {
-		return fault.New(fault.Overloaded, "too many requests are on their way to the leader: retry")
+		return errcode.New(errcode.Overloaded, "too many requests are on their way to the leader: retry")
 	}
 	return nil
 }

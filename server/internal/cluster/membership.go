@@ -15,7 +15,7 @@ import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/core"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // Change runs a change of the leader, the membership or the format level, if this node leads. The error is a fault.
@@ -31,11 +31,11 @@ func (c *Cluster) Change(ctx context.Context, do func(context.Context) error) er
 	case errors.Is(err, core.ErrNotLeader):
 		return cmp.Or(c.CheckLeader(), error(c.NotLeader(c.o.Self)))
 	case errors.Is(err, core.ErrChanging), errors.Is(err, replication.ErrClaimRefused): // the reason counts, even if it comes late
-		return fault.New(fault.ChangeRefused, "%v", err)
+		return errcode.New(errcode.ChangeRefused, "%v", err)
 	case errors.Is(err, replication.ErrStopped), ctx.Err() != nil:
-		return fault.New(fault.QuorumFailed, "this node is stopping or too busy, and may have made the change: retry")
+		return errcode.New(errcode.QuorumFailed, "this node is stopping or too busy, and may have made the change: retry")
 	default:
-		return fault.New(fault.ChangeRefused, "%v", err)
+		return errcode.New(errcode.ChangeRefused, "%v", err)
 	}
 }
 

@@ -56,7 +56,7 @@ func (c *Cluster) Describe(st *api.Status, sync storage.SyncPolicy) {
 	for _, n := range c.list() {
 		l, a := links[n.ID], c.announcement(n.ID)
 		out.Nodes = append(out.Nodes, api.NodeStatus{
-			Node: uint16(n.ID), Address: a.Address, Listed: n.Address, External: a.External, Rack: a.Rack, Connected: l.up || n.ID == c.o.Self, Trouble: l.trouble,
+			Node: uint16(n.ID), Address: a.Address, Listed: n.Address, External: a.External, Rack: a.Rack, Connected: l.up || n.ID == c.o.Self, LastError: l.trouble,
 		})
 	}
 	if waited := time.Duration(s.Writing) * c.Tick(); waited > statusTimeout {

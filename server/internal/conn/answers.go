@@ -25,9 +25,9 @@ type Slot struct {
 	complete bool
 }
 
-// answerQueue has the answers that follow when their appends are complete. The goroutine that completes the oldest append
+// responseQueue has the answers that follow when their appends are complete. The goroutine that completes the oldest append
 // writes its answer, and the complete ones behind it.
-type answerQueue struct {
+type responseQueue struct {
 	mu          sync.Mutex
 	first, last *Slot
 	inFlight    int           // the size of the queue in bytes
@@ -42,7 +42,7 @@ type answerQueue struct {
 }
 
 // fail keeps the first error of a write, and returns it.
-func (q *answerQueue) fail(err error) error {
+func (q *responseQueue) fail(err error) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.err == nil {
@@ -51,7 +51,7 @@ func (q *answerQueue) fail(err error) error {
 	return q.err
 }
 
-func (q *answerQueue) end() {
+func (q *responseQueue) end() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.ended = true
@@ -65,7 +65,7 @@ const (
 )
 
 // below reports whether awaitWindow can return. The caller holds q.mu.
-func (q *answerQueue) below(window int) bool {
+func (q *responseQueue) below(window int) bool {
 	idle := !q.answering && (q.first == nil || q.err != nil)
 	overlaps := window > 0 && q.count < overlapAppends && q.inFlight < overlapBytes
 	return idle || !q.slow && (q.inFlight < window || overlaps)
@@ -73,9 +73,9 @@ func (q *answerQueue) below(window int) bool {
 
 // WriteError returns the first error of a write, or nil.
 func (c *Conn) WriteError() error {
-	c.answers.mu.Lock()
-	defer c.answers.mu.Unlock()
-	return c.answers.err
+	c.responses.mu.Lock()
+	defer c.responses.mu.Unlock()
+	return c.responses.err
 }
 
 // Defer gives an answer the next place, until [Slot.Complete]. size is the bytes of its append. alone reports that no other
@@ -83,7 +83,7 @@ func (c *Conn) WriteError() error {
 func (c *Conn) Defer(s *Slot, a Answer, size int) (alone bool) {
 	_ = c.Flush() // the answers to earlier requests; WriteError has the error
 	*s = Slot{conn: c, answer: a, size: size}
-	q := &c.answers
+	q := &c.responses
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	alone = q.first == nil
@@ -101,7 +101,7 @@ func (c *Conn) Defer(s *Slot, a Answer, size int) (alone bool) {
 // Complete says that the answer is ready, and writes it if it is the oldest. Any goroutine may call it. It does not wait for
 // the client.
 func (s *Slot) Complete() {
-	c, q := s.conn, &s.conn.answers
+	c, q := s.conn, &s.conn.responses
 	q.mu.Lock()
 	s.complete = true
 	due := q.first == s && !q.answering // otherwise another goroutine writes it after the answers before it
@@ -122,7 +122,7 @@ func (c *Conn) answerCompleted() {
 		}
 		n, err := c.tryWrite(*b)
 		if err != nil {
-			_ = c.answers.fail(err)
+			_ = c.responses.fail(err)
 		} else if n < len(*b) {
 			c.answerSlowClient((*b)[n:])
 			return
@@ -135,7 +135,7 @@ func (c *Conn) answerCompleted() {
 
 // encodeCompleted encodes the next answers into out, which is empty. Without any, it clears answering.
 func (c *Conn) encodeCompleted(out []byte) []byte {
-	q := &c.answers
+	q := &c.responses
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for q.first != nil && q.first.complete && len(out) < limit.FlushBytes {
@@ -162,7 +162,7 @@ func (c *Conn) encodeCompleted(out []byte) []byte {
 
 // answerSlowClient starts a goroutine that writes the rest of the answers as fast as the client reads them.
 func (c *Conn) answerSlowClient(rest []byte) {
-	q, limits := &c.answers, c.server.Limits
+	q, limits := &c.responses, c.server.Limits
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.ended {
@@ -203,9 +203,9 @@ func (c *Conn) AwaitWindow() error {
 	return c.WriteError()
 }
 
-// AwaitAnswers waits until all appends are answered, or a write has failed. Without an error, only the connection's goroutine
+// AwaitResponses waits until all appends are answered, or a write has failed. Without an error, only the connection's goroutine
 // writes to the client then. Requests other than appends call it first, so that they see the earlier appends.
-func (c *Conn) AwaitAnswers() error {
+func (c *Conn) AwaitResponses() error {
 	c.awaitWindow(0)
 	return c.WriteError()
 }
@@ -213,7 +213,7 @@ func (c *Conn) AwaitAnswers() error {
 // awaitWindow waits until less than window bytes of appends are in flight, or none. It returns early after a write error, and
 // when Shutdown closes the connections, which sets one. It reports whether it had to wait.
 func (c *Conn) awaitWindow(window int) (waited bool) {
-	q := &c.answers
+	q := &c.responses
 	for ; ; waited = true {
 		q.mu.Lock()
 		if q.below(window) {

@@ -18,7 +18,7 @@ import (
 	"github.com/zue-log/zue/net/transport"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/auth"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
@@ -34,40 +34,40 @@ const (
 	lingerBytes    = 1 << 20
 )
 
-var errPlain = fault.New(fault.TLSRequired, "this server accepts only connections with TLS")
+var errPlain = errcode.New(errcode.TLSRequired, "this server accepts only connections with TLS")
 
 // Conn is the connection of a client. One goroutine at a time reads its requests, and only that goroutine may use the fields
 // and call the methods, unless their comments say otherwise.
 type Conn struct {
 	// Meter pays for the requests.
 	Meter *limit.Meter
-	// Out has the answers that are not written yet. A protocol appends to it, after [Conn.TakeBuffer] and [Conn.AwaitAnswers].
+	// Out has the answers that are not written yet. A protocol appends to it, after [Conn.TakeBuffer] and [Conn.AwaitResponses].
 	Out []byte
 	// Identity is the user or key that the client has logged in as. Only the handshake and the methods for logins change it.
 	Identity auth.Identity
 
-	server  *Server
-	socket  net.Conn // as it was accepted
-	stream  net.Conn // the socket, or TLS over it
-	try     func([]byte) (int, error)
-	hangUp  func()       // HangUp, allocated once
-	start   []byte       // the first bytes, until the protocol has read them
-	pooled  *[]byte      // owns Out; nil while the connection is idle
-	long    []uncopied   // the slices between the bytes of Out
-	stopBy  atomic.Int64 // set by stop: the Unix time, in ns, at which the connection must end
-	answers answerQueue
+	server    *Server
+	socket    net.Conn // as it was accepted
+	stream    net.Conn // the socket, or TLS over it
+	try       func([]byte) (int, error)
+	hangUp    func()       // HangUp, allocated once
+	start     []byte       // the first bytes, until the protocol has read them
+	pooled    *[]byte      // owns Out; nil while the connection is idle
+	long      []uncopied   // the slices between the bytes of Out
+	stopBy    atomic.Int64 // set by stop: the Unix time, in ns, at which the connection must end
+	responses responseQueue
 
 	external bool
 	extra    bool // see Extra
 
-	guest         context.Context // nil unless the connection is a guest; ends when its time is up
-	guestRequests int             // since it became a guest
-	scram         *scramLogin
+	guest                   context.Context // nil unless the connection is a guest; ends when its time is up
+	unauthenticatedRequests int             // since it became a guest
+	scram                   *scramAuth
 }
 
 func newConn(s *Server, socket net.Conn) *Conn {
 	c := &Conn{server: s, socket: socket, stream: socket, try: transport.TryWriter(socket), Meter: s.Limits.NewMeter(originOf(socket).String())}
-	c.hangUp, c.Meter.BeforeWait, c.answers.owner = c.HangUp, c.Pause, c.Meter.Owner()
+	c.hangUp, c.Meter.BeforeWait, c.responses.owner = c.HangUp, c.Pause, c.Meter.Owner()
 	c.Meter.Client = socket.RemoteAddr()
 	c.Meter.Gone = func() bool { return transport.PeerClosed(socket) }
 	return c
@@ -80,7 +80,7 @@ func (c *Conn) run() {
 	case c.extra && (err != nil || !p.Unlimited):
 		c.refuseConnection(p)
 		c.Close()
-	case errors.Is(err, fault.TLSRequired):
+	case errors.Is(err, errcode.TLSRequired):
 		c.Warn("refused a connection without TLS")
 		c.Out = p.Refusal(err)
 		c.Linger()
@@ -110,7 +110,7 @@ func (c *Conn) choose() (*Protocol, error) {
 	}
 	if required && !c.Encrypted() {
 		err = errPlain
-	} else if c.guest != nil && !c.server.Users.LoginRequired() {
+	} else if c.guest != nil && !c.server.Users.AuthRequired() {
 		c.Admit()
 	}
 	if i := slices.IndexFunc(protocols[:len(protocols)-1], func(p Protocol) bool { return p.Starts(c.start) }); i >= 0 {
@@ -161,16 +161,16 @@ func (c *Conn) startsTLS() bool {
 }
 
 func (c *Conn) handshake(config *tls.Config) error {
-	secure, err := transport.AcceptTLS(c.socket, c.start, config, c.server.guests.throttle(c.guest, c.socket))
+	secure, err := transport.AcceptTLS(c.socket, c.start, config, c.server.unauthenticatedConns.throttle(c.guest, c.socket))
 	if err != nil {
 		c.Warn("TLS handshake failed", "err", err)
 		return io.EOF // the client has got an alert
 	}
 	c.stream, c.try, c.start = secure, transport.TryWriter(secure), nil
-	if !c.server.Users.LoginRequired() {
+	if !c.server.Users.AuthRequired() {
 		c.Identity.Unchecked = auth.UserCertificate(secure) != nil
 		c.Admit()
-	} else if err := c.LoginCertificate(); !errors.Is(err, fault.Unauthenticated) { // otherwise the client may have a password
+	} else if err := c.AuthCertificate(); !errors.Is(err, errcode.Unauthenticated) { // otherwise the client may have a password
 		return err
 	}
 	return nil
@@ -191,7 +191,7 @@ func (c *Conn) RefuseExtra() error {
 	limits := c.server.Limits
 	limits.Reached.Connections.Add()
 	c.Warn("connection refused: too many connections", "max_connections", limits.Plan.Connections)
-	return fault.New(fault.Overloaded, "this server has its maximum of %s: retry later", units.Count(limits.Plan.Connections, "connection"))
+	return errcode.New(errcode.Overloaded, "this server has its maximum of %s: retry later", units.Count(limits.Plan.Connections, "connection"))
 }
 
 // Read implements io.Reader. While the server stops, it fails when the client pauses: see [Conn.Stopped].
@@ -271,7 +271,9 @@ func (c *Conn) RemoteAddr() net.Addr { return c.socket.RemoteAddr() }
 func (c *Conn) Origin() netip.Prefix { return originOf(c.socket) }
 
 // Warn logs a line about the client. Beyond one line per second for all clients, the level is debug.
-func (c *Conn) Warn(message string, attrs ...any) { c.server.guests.warn(message, c.socket, attrs...) }
+func (c *Conn) Warn(message string, attrs ...any) {
+	c.server.unauthenticatedConns.warn(message, c.socket, attrs...)
+}
 
 // Debug logs a line about the client.
 func (c *Conn) Debug(message string, attrs ...any) {
@@ -305,8 +307,8 @@ func (c *Conn) HangUp() { _ = c.socket.Close() }
 
 // Close closes the connection, and gives back all that it holds.
 func (c *Conn) Close() {
-	c.answers.end()
-	c.server.guests.leave(c.socket)
+	c.responses.end()
+	c.server.unauthenticatedConns.leave(c.socket)
 	_ = c.stream.Close()
 	c.leave()
 }
@@ -315,7 +317,7 @@ func (c *Conn) Close() {
 func (c *Conn) CloseAfterPanic() {
 	if value := recover(); value != nil {
 		c.server.Limits.Survive(value, c.server.Logger, c.socket.RemoteAddr().String())
-		_ = c.answers.fail(errors.New("panic in a request")) // appends in flight must not answer out of order
+		_ = c.responses.fail(errors.New("panic in a request")) // appends in flight must not answer out of order
 		c.Close()
 	}
 }
@@ -336,4 +338,4 @@ func (c *Conn) Detach() (stream net.Conn, in io.Reader) {
 }
 
 // Forget ends the time of a detached connection as a guest. Any goroutine may call it.
-func (c *Conn) Forget() { c.server.guests.leave(c.socket) }
+func (c *Conn) Forget() { c.server.unauthenticatedConns.leave(c.socket) }

@@ -29,7 +29,7 @@ func (c *connFrom) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(10, 
 
 func TestFloodDelaysOnlyItsOrigin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g, checked := newGuests(limit.New(limit.Plan{Connections: 1000}), slog.New(slog.DiscardHandler)), make(chan byte)
+		g, checked := newUnauthenticatedConns(limit.New(limit.Plan{Connections: 1000}), slog.New(slog.DiscardHandler)), make(chan byte)
 		g.processors = make(chan struct{}, 1)
 		hosts := append(bytes.Repeat([]byte{1}, 100), 2)
 		for i, host := range hosts {
@@ -55,7 +55,7 @@ func TestRepeatsCountAsOneGuess(t *testing.T) {
 		strings.Repeat("\x00", 10): 10, // SCRAM has no fingerprints
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			g := newGuests(limit.New(limit.Plan{Connections: 1000}), slog.New(slog.DiscardHandler))
+			g := newUnauthenticatedConns(limit.New(limit.Plan{Connections: 1000}), slog.New(slog.DiscardHandler))
 			logIn := func(password byte, ok bool) error {
 				conn := &connFrom{host: 1}
 				defer g.leave(conn)
@@ -69,7 +69,7 @@ func TestRepeatsCountAsOneGuess(t *testing.T) {
 			}
 			synctest.Wait()
 			require.NoError(t, logIn(0, true))
-			require.Equal(t, wantGuesses*g.timeouts.LoginDelay, time.Since(began), "%q", passwords)
+			require.Equal(t, wantGuesses*g.timeouts.AuthDelay, time.Since(began), "%q", passwords)
 		})
 	}
 }

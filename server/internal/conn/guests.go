@@ -13,7 +13,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/transport"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
@@ -21,23 +21,23 @@ import (
 // guests get little time, memory and processor time.
 
 const (
-	maxGuests = 512
-	// GuestFrame is the maximum length of a guest's request, in bytes.
-	GuestFrame = 4 << 10
-	// guestRequests is the maximum number of a guest's requests. A login needs up to five.
-	guestRequests = 32
+	maxUnauthenticatedConns = 512
+	// MaxUnauthenticatedFrame is the maximum length of a guest's request, in bytes.
+	MaxUnauthenticatedFrame = 4 << 10
+	// unauthenticatedRequests is the maximum number of a guest's requests. A login needs up to five.
+	unauthenticatedRequests = 32
 )
 
-// guests limits the guests of a server. Its methods may be called concurrently.
-type guests struct {
-	logger       *slog.Logger
-	limit        int
-	timeouts     *limit.Timeouts
-	processors   chan struct{} // has a token for each guest that is computing
-	passwords    *limit.Gate   // lets the logins with one origin and name check their passwords one at a time
-	guesses      guesses
-	failedLogins atomic.Uint64
-	warned       atomic.Int64 // Unix time of the last warning, in seconds
+// unauthenticatedConns limits the guests of a server. Its methods may be called concurrently.
+type unauthenticatedConns struct {
+	logger                *slog.Logger
+	limit                 int
+	timeouts              *limit.Timeouts
+	processors            chan struct{}    // has a token for each guest that is computing
+	passwords             *limit.Semaphore // lets the logins with one origin and name check their passwords one at a time
+	guesses               guesses
+	failedAuthentications atomic.Uint64
+	warned                atomic.Int64 // Unix time of the last warning, in seconds
 
 	mu       sync.Mutex
 	byOrigin map[netip.Prefix][]*unauthenticatedConn // the oldest first
@@ -52,9 +52,9 @@ type unauthenticatedConn struct {
 	share  chan struct{} // the same for all guests of an origin: see throttle
 }
 
-func newGuests(limits *limit.Limits, logger *slog.Logger) *guests {
-	return &guests{
-		logger: logger, limit: min(maxGuests, (limits.Plan.Connections+1)/2), timeouts: &limits.Timeouts,
+func newUnauthenticatedConns(limits *limit.Limits, logger *slog.Logger) *unauthenticatedConns {
+	return &unauthenticatedConns{
+		logger: logger, limit: min(maxUnauthenticatedConns, (limits.Plan.Connections+1)/2), timeouts: &limits.Timeouts,
 		processors: make(chan struct{}, max(runtime.GOMAXPROCS(0)/2, 1)),
 		byOrigin:   map[netip.Prefix][]*unauthenticatedConn{}, passwords: limit.NewGate(1),
 	}
@@ -70,7 +70,7 @@ func originOf(conn net.Conn) netip.Prefix {
 
 // enter makes a connection a guest. If there are too many, it closes another one. The context ends when the connection is
 // no longer a guest.
-func (g *guests) enter(ctx context.Context, socket net.Conn) context.Context {
+func (g *unauthenticatedConns) enter(ctx context.Context, socket net.Conn) context.Context {
 	ctx, cancel := context.WithCancel(ctx)
 	origin := originOf(socket)
 	g.mu.Lock()
@@ -84,7 +84,7 @@ func (g *guests) enter(ctx context.Context, socket net.Conn) context.Context {
 	if others := g.byOrigin[origin]; len(others) > 0 {
 		share = others[0].share
 	}
-	g.byOrigin[origin] = append(g.byOrigin[origin], &unauthenticatedConn{socket, time.Now(), time.AfterFunc(g.timeouts.Guest, func() {
+	g.byOrigin[origin] = append(g.byOrigin[origin], &unauthenticatedConn{socket, time.Now(), time.AfterFunc(g.timeouts.Unauthenticated, func() {
 		if g.leave(socket) {
 			_ = socket.Close()
 		}
@@ -99,7 +99,7 @@ func (g *guests) enter(ctx context.Context, socket net.Conn) context.Context {
 
 // throttle limits the processor time of a guest, whose context is ctx. The guests of an origin first wait for each other,
 // so that a flood has only a few places in the queue for the processors.
-func (g *guests) throttle(ctx context.Context, socket net.Conn) *transport.Throttle {
+func (g *unauthenticatedConns) throttle(ctx context.Context, socket net.Conn) *transport.Throttle {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	var share chan struct{} // stays nil only if ctx has ended
@@ -110,7 +110,7 @@ func (g *guests) throttle(ctx context.Context, socket net.Conn) *transport.Throt
 }
 
 // victim returns the oldest guest of the origin that has the most. The caller holds g.mu.
-func (g *guests) victim() net.Conn {
+func (g *unauthenticatedConns) victim() net.Conn {
 	var most []*unauthenticatedConn
 	for _, list := range g.byOrigin {
 		if len(list) > len(most) || len(list) == len(most) && list[0].since.Before(most[0].since) {
@@ -121,14 +121,14 @@ func (g *guests) victim() net.Conn {
 }
 
 // leave lifts the limits of a connection, and reports whether it was a guest.
-func (g *guests) leave(socket net.Conn) bool {
+func (g *unauthenticatedConns) leave(socket net.Conn) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.remove(socket)
 }
 
 // remove is like leave, for callers that hold g.mu.
-func (g *guests) remove(socket net.Conn) bool {
+func (g *unauthenticatedConns) remove(socket net.Conn) bool {
 	origin := originOf(socket)
 	list := g.byOrigin[origin]
 	i := slices.IndexFunc(list, func(o *unauthenticatedConn) bool { return o.socket == socket })
@@ -145,14 +145,14 @@ func (g *guests) remove(socket net.Conn) bool {
 	return true
 }
 
-func (g *guests) len() int {
+func (g *unauthenticatedConns) len() int {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.count
 }
 
 // warn logs at most one line per second, because strangers must not fill the log.
-func (g *guests) warn(message string, conn net.Conn, attrs ...any) {
+func (g *unauthenticatedConns) warn(message string, conn net.Conn, attrs ...any) {
 	level, now := slog.LevelDebug, time.Now().Unix()
 	if g.warned.Swap(now) != now {
 		level = slog.LevelWarn
@@ -160,27 +160,27 @@ func (g *guests) warn(message string, conn net.Conn, attrs ...any) {
 	g.logger.Log(context.Background(), level, message, append([]any{"client", conn.RemoteAddr().String()}, attrs...)...)
 }
 
-// ErrLogin refuses a login, and does not say whether the user exists.
-var ErrLogin = fault.New(fault.Unauthenticated, "login failed: wrong user name or password")
+// ErrAuth refuses a login, and does not say whether the user exists.
+var ErrAuth = errcode.New(errcode.Unauthenticated, "login failed: wrong user name or password")
 
-var errLoginBusy = fault.New(fault.Overloaded, "the server has no time for this login: retry")
+var errAuthBusy = errcode.New(errcode.Overloaded, "the server has no time for this login: retry")
 
-// checkPassword calls check when it is this login's turn. A wrong password keeps the turn for LoginDelay, so that a guesser
+// checkPassword calls check when it is this login's turn. A wrong password keeps the turn for AuthDelay, so that a guesser
 // gains nothing from more connections, or from hanging up early.
 //
 // A repeat of a wrong password tells a guesser nothing new, so it ends its turn at once, and programs that retry an old password
 // do not delay the right one. A repeat still waits for its turn, or a guesser could search for that old password without delays.
-func (g *guests) checkPassword(ctx context.Context, conn net.Conn, name string, check passwordCheck) error {
+func (g *unauthenticatedConns) checkPassword(ctx context.Context, conn net.Conn, name string, check passwordCheck) error {
 	name = name[:min(len(name), api.MaxUserName+1)]
 	client := originOf(conn).String() + " " + name
 	pass, err := g.passwords.Enter(ctx, client)
 	if err != nil {
-		return errLoginBusy
+		return errAuthBusy
 	}
 	throttle := g.throttle(ctx, conn)
 	if throttle.Acquire() != nil {
 		pass()
-		return errLoginBusy
+		return errAuthBusy
 	}
 	wrong, ok := check()
 	throttle.Release()
@@ -188,12 +188,12 @@ func (g *guests) checkPassword(ctx context.Context, conn net.Conn, name string, 
 		pass()
 		return nil
 	}
-	g.failedLogins.Add(1)
+	g.failedAuthentications.Add(1)
 	if repeated := g.guesses.add(guess{client, wrong}); repeated {
 		pass()
 	} else {
-		time.AfterFunc(g.timeouts.LoginDelay, pass)
+		time.AfterFunc(g.timeouts.AuthDelay, pass)
 	}
-	_ = limit.Sleep(ctx, g.timeouts.LoginDelay) // the login has failed in any case
-	return ErrLogin
+	_ = limit.Sleep(ctx, g.timeouts.AuthDelay) // the login has failed in any case
+	return ErrAuth
 }

@@ -5,30 +5,30 @@ import (
 
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/server/internal/auth"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-var errUserConnections = fault.New(fault.Overloaded, "this user has its share of the server's connections: close some, or raise --max-connections")
+var errUserConnections = errcode.New(errcode.Overloaded, "this user has its share of the server's connections: close some, or raise --max-connections")
 
-// scramLogin is a login between its two messages.
-type scramLogin struct {
+// scramAuth is a login between its two messages.
+type scramAuth struct {
 	*scram.Server
 	claimed auth.Identity
 }
 
-// Guest reports whether the connection needs a login. Its requests may have at most GuestFrame bytes then.
-func (c *Conn) Guest() bool { return c.guest != nil }
+// Unauthenticated reports whether the connection needs a login. Its requests may have at most MaxUnauthenticatedFrame bytes then.
+func (c *Conn) Unauthenticated() bool { return c.guest != nil }
 
 // Restrict makes the connection a guest, unless it is one.
 func (c *Conn) Restrict() {
 	if c.guest == nil {
-		c.guest, c.guestRequests = c.server.guests.enter(c.server.Limits.Stopping, c.socket), 0
+		c.guest, c.unauthenticatedRequests = c.server.unauthenticatedConns.enter(c.server.Limits.Stopping, c.socket), 0
 	}
 }
 
 // Admit lifts the limits of a guest.
 func (c *Conn) Admit() {
-	c.server.guests.leave(c.socket)
+	c.server.unauthenticatedConns.leave(c.socket)
 	c.guest = nil
 }
 
@@ -38,15 +38,15 @@ func (c *Conn) CountRequest() error {
 	if c.guest == nil {
 		return nil
 	}
-	c.guestRequests++
-	if c.guestRequests > guestRequests {
-		return auth.ErrNoLogin
+	c.unauthenticatedRequests++
+	if c.unauthenticatedRequests > unauthenticatedRequests {
+		return auth.ErrNoAuth
 	}
 	return nil
 }
 
-// LoginPlain logs in with a password that the client has sent. The error is a fault.
-func (c *Conn) LoginPlain(name, password string) error {
+// AuthPlain logs in with a password that the client has sent. The error is a fault.
+func (c *Conn) AuthPlain(name, password string) error {
 	id, err := c.claim(name, 0)
 	if err != nil {
 		return err
@@ -55,9 +55,9 @@ func (c *Conn) LoginPlain(name, password string) error {
 	return c.prove(id, func() (auth.Fingerprint, bool) { return c.server.Users.CheckPassword(&id, password) })
 }
 
-// LoginSCRAM returns the answer to the next message of SCRAM, and whether the client must send another one. With mechanism 0,
+// AuthSCRAM returns the answer to the next message of SCRAM, and whether the client must send another one. With mechanism 0,
 // the server chooses one that the user has. The error is a fault.
-func (c *Conn) LoginSCRAM(mechanism scram.Mechanism, message string) (answer string, more bool, err error) {
+func (c *Conn) AuthSCRAM(mechanism scram.Mechanism, message string) (answer string, more bool, err error) {
 	if l := c.scram; l != nil {
 		c.scram = nil
 		err = c.prove(l.claimed, func() (auth.Fingerprint, bool) {
@@ -68,9 +68,9 @@ func (c *Conn) LoginSCRAM(mechanism scram.Mechanism, message string) (answer str
 		})
 		return answer, false, err
 	}
-	l := &scramLogin{}
+	l := &scramAuth{}
 	if l.Server, err = scram.NewServer(message); err != nil {
-		return "", false, fault.New(fault.Unauthenticated, "%w", err)
+		return "", false, errcode.New(errcode.Unauthenticated, "%w", err)
 	}
 	if l.claimed, err = c.claim(l.User, mechanism); err != nil {
 		return "", false, err
@@ -79,17 +79,17 @@ func (c *Conn) LoginSCRAM(mechanism scram.Mechanism, message string) (answer str
 	return l.Challenge(l.claimed.Credential, mechanism == 0), true, nil
 }
 
-// LoginCertificate logs in with the certificate of the TLS handshake. The error is a fault, of kind Unauthenticated if there was
+// AuthCertificate logs in with the certificate of the TLS handshake. The error is a fault, of kind Unauthenticated if there was
 // none, or it belongs to no user.
-func (c *Conn) LoginCertificate() error {
+func (c *Conn) AuthCertificate() error {
 	certificate := auth.UserCertificate(c.stream)
 	if certificate == nil {
-		return auth.ErrNoLogin
+		return auth.ErrNoAuth
 	}
 	id, err := c.server.Users.Certify(c.server.Limits.Stopping, certificate)
 	if err != nil {
 		c.Warn("no login by certificate", "err", err)
-		if errors.Is(err, fault.Unauthenticated) {
+		if errors.Is(err, errcode.Unauthenticated) {
 			c.Identity.CertificateErr = err
 		}
 		return err
@@ -97,14 +97,14 @@ func (c *Conn) LoginCertificate() error {
 	return c.logIn(id)
 }
 
-// LoginToken logs in with the text of a token. The error is a fault, of kind Unauthenticated if the token is unknown, revoked or
+// AuthToken logs in with the text of a token. The error is a fault, of kind Unauthenticated if the token is unknown, revoked or
 // expired. A failure is not delayed, because 256 random bits cannot be guessed.
-func (c *Conn) LoginToken(token string) error {
+func (c *Conn) AuthToken(token string) error {
 	c.LogOut()
 	c.Restrict()
 	id, err := c.server.Users.IdentifyToken(c.server.Limits.Stopping, token)
-	if errors.Is(err, fault.Unauthenticated) {
-		c.server.guests.failedLogins.Add(1)
+	if errors.Is(err, errcode.Unauthenticated) {
+		c.server.unauthenticatedConns.failedAuthentications.Add(1)
 		c.Warn("no login by token", "err", err) // without the id: the text may be a misplaced password
 	}
 	if err != nil {
@@ -122,7 +122,7 @@ func (c *Conn) claim(name string, mechanism scram.Mechanism) (auth.Identity, err
 
 // prove completes a login if check succeeds.
 func (c *Conn) prove(id auth.Identity, check passwordCheck) error {
-	err := c.server.guests.checkPassword(c.guest, c.socket, id.Name, check)
+	err := c.server.unauthenticatedConns.checkPassword(c.guest, c.socket, id.Name, check)
 	switch {
 	case err != nil && id.Exists:
 		c.Warn("login failed", "user", id.Name)
@@ -136,7 +136,7 @@ func (c *Conn) prove(id auth.Identity, check passwordCheck) error {
 
 // logIn sets an identity that the client has proved, unless the user has too many connections.
 func (c *Conn) logIn(id auth.Identity) error {
-	if id.IsUser() && !c.server.Limits.Logins.Take(id.Name, 1) {
+	if id.IsUser() && !c.server.Limits.Authentications.Take(id.Name, 1) {
 		return errUserConnections
 	}
 	c.setIdentity(id, id.Name)
@@ -147,7 +147,7 @@ func (c *Conn) logIn(id auth.Identity) error {
 // LogOut removes the identity of the connection, if it has one.
 func (c *Conn) LogOut() {
 	if c.Identity.IsUser() {
-		c.server.Limits.Logins.Add(c.Identity.Name, -1)
+		c.server.Limits.Authentications.Add(c.Identity.Name, -1)
 	}
 	if c.Identity.Name != "" {
 		c.setIdentity(auth.Identity{}, c.Origin().String())
@@ -157,7 +157,7 @@ func (c *Conn) LogOut() {
 func (c *Conn) setIdentity(id auth.Identity, owner string) {
 	c.Identity = id
 	c.Meter.Account.SetOwner(owner)
-	c.answers.mu.Lock()
-	defer c.answers.mu.Unlock()
-	c.answers.owner = owner
+	c.responses.mu.Lock()
+	defer c.responses.mu.Unlock()
+	c.responses.owner = owner
 }

@@ -69,12 +69,12 @@ type Listener interface {
 // Server accepts connections. Its methods may be called concurrently.
 type Server struct {
 	Options
-	listeners []Listener // the second one, if any, is the external listener
-	guests    *guests
-	sentBytes atomic.Uint64
-	draining  atomic.Bool // Accept has to end
-	accepting sync.WaitGroup
-	failed    chan error // has room for the error of each listener
+	listeners            []Listener // the second one, if any, is the external listener
+	unauthenticatedConns *unauthenticatedConns
+	sentBytes            atomic.Uint64
+	draining             atomic.Bool // Accept has to end
+	accepting            sync.WaitGroup
+	failed               chan error // has room for the error of each listener
 
 	mu      sync.Mutex
 	conns   map[*Conn]struct{}
@@ -84,7 +84,7 @@ type Server struct {
 // NewServer returns a server for a listener, and optionally an external one. It never closes them. The caller must call Start, and
 // then Shutdown.
 func NewServer(listeners []Listener, o Options) *Server {
-	return &Server{Options: o, listeners: listeners, guests: newGuests(o.Limits, o.Logger), failed: make(chan error, len(listeners)), conns: map[*Conn]struct{}{}}
+	return &Server{Options: o, listeners: listeners, unauthenticatedConns: newUnauthenticatedConns(o.Limits, o.Logger), failed: make(chan error, len(listeners)), conns: map[*Conn]struct{}{}}
 }
 
 // Start begins to accept connections.
@@ -186,7 +186,7 @@ func (s *Server) open(socket net.Conn, from Listener) {
 		c.refuseConnection(&s.Protocols[len(s.Protocols)-1])
 		return
 	}
-	if config, _ := s.Keys.Accepting(); config != nil || s.Users.LoginRequired() {
+	if config, _ := s.Keys.Accepting(); config != nil || s.Users.AuthRequired() {
 		c.Restrict()
 	}
 	s.mu.Lock()
@@ -232,18 +232,18 @@ func (s *Server) Admit(stream net.Conn) {
 	if secure, ok := stream.(*transport.TLSConn); ok {
 		stream = secure.Conn
 	}
-	s.guests.leave(stream)
+	s.unauthenticatedConns.leave(stream)
 }
 
 // Stats describe the connections of a server.
 type Stats struct {
-	Connections, Guests     int
-	FailedLogins, SentBytes uint64 // since the start
+	Connections, UnauthenticatedConns int
+	FailedAuthentications, SentBytes  uint64 // since the start
 }
 
 // Stats returns the present figures.
 func (s *Server) Stats() Stats {
-	return Stats{s.count(), s.guests.len(), s.guests.failedLogins.Load(), s.sentBytes.Load()}
+	return Stats{s.count(), s.unauthenticatedConns.len(), s.unauthenticatedConns.failedAuthentications.Load(), s.sentBytes.Load()}
 }
 
 // Shutdown must follow StopAccepting. It ends the waits of requests, answers the requests that have arrived, and closes each

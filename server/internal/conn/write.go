@@ -18,8 +18,8 @@ import (
 )
 
 const (
-	// smallAnswer is the size, in bytes, of the answers that a connection may keep for a slow client without paying.
-	smallAnswer = 2 << 10
+	// smallResponse is the size, in bytes, of the answers that a connection may keep for a slow client without paying.
+	smallResponse = 2 << 10
 	// maxPooled is the capacity of the largest buffer for answers that is used again.
 	maxPooled = 2 * limit.FlushBytes
 	// Each chunk of an answer or a file has its own deadline, so that only clients that stop reading are disconnected, not
@@ -157,7 +157,7 @@ func (c *Conn) SendFile(f *os.File, n int64) (unreadable bool, err error) {
 		err = c.stream.SetWriteDeadline(time.Time{})
 	}
 	if err != nil {
-		return unreadable, c.answers.fail(err)
+		return unreadable, c.responses.fail(err)
 	}
 	return unreadable, nil
 }
@@ -184,14 +184,14 @@ func (c *Conn) write() error {
 		return err
 	}
 	written, paid := 0, c.Meter.Taken()
-	if len(c.long) == 0 || len(c.Out) > max(paid, smallAnswer) {
+	if len(c.long) == 0 || len(c.Out) > max(paid, smallResponse) {
 		first := c.Out
 		if len(c.long) > 0 {
 			first = first[:c.long[0].at]
 		}
 		var err error
 		if written, err = c.tryWrite(first); err != nil {
-			return c.answers.fail(err)
+			return c.responses.fail(err)
 		}
 	}
 	if written == len(c.Out) {
@@ -201,10 +201,10 @@ func (c *Conn) write() error {
 		return nil
 	}
 	// The write may block. Answers to small requests are gathered without paying, so they pay now.
-	if unpaid := len(c.Out) - paid; unpaid > smallAnswer {
+	if unpaid := len(c.Out) - paid; unpaid > smallResponse {
 		if !c.Meter.Account.TryTake(int64(unpaid)) {
 			c.server.Limits.Reached.Unread.Add()
-			return c.answers.fail(errUnread)
+			return c.responses.fail(errUnread)
 		}
 		defer c.Meter.Account.GiveBack(int64(unpaid))
 	}
@@ -224,7 +224,7 @@ func (c *Conn) writeBlocking(memory *limit.Account, pieces net.Buffers) error {
 	var chunk net.Buffers
 	for len(pieces) > 0 {
 		if err := c.stream.SetWriteDeadline(time.Now().Add(c.server.Limits.Timeouts.Write)); err != nil {
-			return c.answers.fail(err)
+			return c.responses.fail(err)
 		}
 		last, room := 0, writeChunk
 		for ; last < len(pieces)-1 && len(pieces[last]) < room; last++ {
@@ -240,7 +240,7 @@ func (c *Conn) writeBlocking(memory *limit.Account, pieces net.Buffers) error {
 		memory.Resume(int(n))
 		c.server.sentBytes.Add(uint64(n))
 		if err != nil {
-			return c.answers.fail(err)
+			return c.responses.fail(err)
 		}
 		pieces[0] = rest
 		if len(rest) == 0 {
@@ -248,7 +248,7 @@ func (c *Conn) writeBlocking(memory *limit.Account, pieces net.Buffers) error {
 		}
 	}
 	if err := c.stream.SetWriteDeadline(time.Time{}); err != nil {
-		return c.answers.fail(err)
+		return c.responses.fail(err)
 	}
 	return nil
 }

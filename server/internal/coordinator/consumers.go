@@ -10,7 +10,7 @@ import (
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/assignor"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/txn"
@@ -20,7 +20,7 @@ import (
 const patternSteps = 500_000_000
 
 // errGone refuses a heartbeat whose client has closed the connection. The client may have sent a newer one.
-var errGone = fault.New(fault.NotCoordinator, "the client has closed the connection")
+var errGone = errcode.New(errcode.NotCoordinator, "the client has closed the connection")
 
 // ConsumerHeartbeat serves a heartbeat of the consumer protocol. It needs the right read on the group, and describe on the topics that
 // it names. To upgrade a classic group, it needs describe on the topics of all members. It sets Owner, User, TopicsVersion and
@@ -30,7 +30,7 @@ func (c *Coordinator) ConsumerHeartbeat(caller *broker.Caller, group string, r *
 		return a, err
 	}
 	r.Owner, r.User, r.TopicsVersion = caller.Meter.Owner(), caller.User().Name, c.node.Catalog().TopicsVersion()
-	r.CheckTopic = func(name string) error { return caller.CheckTopic(api.RightDescribe, name) }
+	r.CheckTopic = func(name string) error { return caller.CheckTopic(api.PermissionDescribe, name) }
 	leaves := r.Epoch < groups.JoinEpoch
 	// Each step asks this under the machine's lock, so no newer heartbeat can come between the check and the step.
 	outdated := func() bool { return !leaves && caller.Meter.Gone() }
@@ -56,7 +56,7 @@ func (c *Coordinator) ConsumerHeartbeat(caller *broker.Caller, group string, r *
 	if step == groups.StepNone {
 		return a, nil
 	}
-	err = c.write(caller, api.RightRead, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
+	err = c.write(caller, api.PermissionRead, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
 		if outdated() {
 			return change, errGone
 		}
@@ -80,7 +80,7 @@ func (c *Coordinator) register(caller *broker.Caller, group string, r *groups.Co
 			return c.joinFault(err)
 		}
 	}
-	return c.write(caller, api.RightRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+	return c.write(caller, api.PermissionRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 		if outdated() {
 			return statelog.Change{}, errGone
 		}
@@ -90,19 +90,19 @@ func (c *Coordinator) register(caller *broker.Caller, group string, r *groups.Co
 
 // joinFault is like [Coordinator.fault] for a request that joins a group, and commits no offsets.
 func (c *Coordinator) joinFault(err error) error {
-	if errors.Is(err, fault.TooLarge) {
-		return fault.New(fault.GroupFull, "parse the subscriptions of the group: %v", err)
+	if errors.Is(err, errcode.TooLarge) {
+		return errcode.New(errcode.GroupFull, "parse the subscriptions of the group: %v", err)
 	}
 	return c.fault(err)
 }
 
 // checkSubscriber checks the rights that a member needs to subscribe to topics.
 func checkSubscriber(caller *broker.Caller, group string, topics []string) error {
-	if err := caller.CheckGroup(api.RightRead, group); err != nil {
+	if err := caller.CheckGroup(api.PermissionRead, group); err != nil {
 		return err
 	}
 	for _, topic := range topics {
-		if err := caller.CheckTopic(api.RightDescribe, topic); err != nil {
+		if err := caller.CheckTopic(api.PermissionDescribe, topic); err != nil {
 			return err
 		}
 	}
@@ -139,10 +139,10 @@ func (c *Coordinator) assign(caller *broker.Caller, group string, r *groups.Cons
 	}
 	defer caller.Meter.Keep(caller.Meter.Taken())
 	switch err := plan.Run(&plannedTopics{c.catalog(), caller}, caller.Meter.Take); {
-	case errors.Is(err, fault.InvalidPattern):
+	case errors.Is(err, errcode.InvalidPattern):
 		return err
-	case errors.Is(err, fault.TooLarge):
-		return fault.New(fault.GroupFull, "assign the partitions of the group: %v", err)
+	case errors.Is(err, errcode.TooLarge):
+		return errcode.New(errcode.GroupFull, "assign the partitions of the group: %v", err)
 	case err != nil:
 		return nil
 	}
@@ -204,7 +204,7 @@ type NamedPartitions struct {
 func NamePartitions(caller *broker.Caller, partitions []assignor.Partition) (named []NamedPartitions, hidden error) {
 	for id, indexes := range assignor.ByTopic(partitions) {
 		t, err := caller.TopicByID(id)
-		if errors.Is(err, fault.TopicForbidden) {
+		if errors.Is(err, errcode.TopicForbidden) {
 			hidden = err
 		}
 		if err == nil {

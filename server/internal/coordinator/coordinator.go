@@ -20,7 +20,7 @@ import (
 	"github.com/zue-log/zue/replication/scheduler"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/share"
@@ -64,8 +64,8 @@ type Coordinator struct {
 	measuring sync.Mutex // held while the offsets of all groups are copied, one group at a time
 	history   lagHistory
 
-	failingLetters atomic.Int64 // number of groups
-	drops          *dropReport
+	failingDeadLetters atomic.Int64 // number of groups
+	drops              *dropReport
 
 	// The term of the last machine, and the time of that term's first one. The runner makes one machine at a time.
 	term    uint64
@@ -116,7 +116,7 @@ func (c *Coordinator) newMachine() *txn.Machine {
 	m.SetClock(c.now(), low, high)
 	machine := txn.New(m, txn.Config{
 		Memory: limit.NewQuota(limits.Plan.Transactions, &limits.Reached.Transactions), Retention: c.options.TransactionalIDRetention,
-		Elected: c.elected, Founding: node.Catalog().Producers().Founding, MayBegin: c.mayBegin,
+		Elected: c.elected, BootstrapID: node.Catalog().Producers().BootstrapID, MayBegin: c.mayBegin,
 	})
 	c.options.Observer.NewMachine(machine)
 	return machine
@@ -139,7 +139,7 @@ func (c *Coordinator) Wait() {
 }
 
 // read looks at a group, if the caller has a right on it. It returns when the state that look has seen is committed.
-func (c *Coordinator) read(caller *broker.Caller, right api.Right, group string, look func(*txn.Machine, time.Time) error) error {
+func (c *Coordinator) read(caller *broker.Caller, right api.Permission, group string, look func(*txn.Machine, time.Time) error) error {
 	if err := caller.CheckGroup(right, group); err != nil {
 		return err
 	}
@@ -149,7 +149,7 @@ func (c *Coordinator) read(caller *broker.Caller, right api.Right, group string,
 // write changes a group, if the caller has a right on it. It returns when the change is committed. The faults of decide keep
 // their kinds and messages, except for an overload.
 func (c *Coordinator) write(
-	caller *broker.Caller, right api.Right, group string, decide func(*txn.Machine, time.Time) (statelog.Change, error),
+	caller *broker.Caller, right api.Permission, group string, decide func(*txn.Machine, time.Time) (statelog.Change, error),
 ) error {
 	if err := caller.CheckGroup(right, group); err != nil {
 		return err
@@ -159,7 +159,7 @@ func (c *Coordinator) write(
 		change, refused = decide(m, now)
 		return change, nil
 	})
-	if err != nil || errors.Is(refused, fault.Overloaded) {
+	if err != nil || errors.Is(refused, errcode.Overloaded) {
 		return c.fault(cmp.Or(err, refused))
 	}
 	return refused
@@ -190,16 +190,16 @@ func (c *Coordinator) measure(size func(*txn.Machine) int) int {
 // fault turns an error of the runner or the meter into a fault of groups. After most of them, clients look for the coordinator,
 // and try again.
 func (c *Coordinator) fault(err error) error {
-	if _, refused := err.(fault.Kind); refused || err == nil { // by the machine
+	if _, refused := err.(errcode.Kind); refused || err == nil { // by the machine
 		return err
 	}
-	switch fault.Of(c.broker.Fault(err)).Kind {
-	case fault.TooLarge:
-		return fault.New(fault.CommitTooLarge, "%v", err)
-	case fault.NotEnoughReplicas, fault.Timeout, fault.Overloaded:
-		return fault.New(fault.CoordinatorUnavailable, "%v", err)
+	switch errcode.Of(c.broker.Error(err)).Kind {
+	case errcode.TooLarge:
+		return errcode.New(errcode.CommitTooLarge, "%v", err)
+	case errcode.NotEnoughReplicas, errcode.Timeout, errcode.Overloaded:
+		return errcode.New(errcode.CoordinatorUnavailable, "%v", err)
 	}
-	return fault.New(fault.NotCoordinator, "%v", err)
+	return errcode.New(errcode.NotCoordinator, "%v", err)
 }
 
 // Memory returns the bytes that all members and all offsets need on this node.

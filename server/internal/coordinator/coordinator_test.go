@@ -21,8 +21,8 @@ func TestMissingMachineIsNotAnEmptyState(t *testing.T) {
 	c := &Coordinator{runner: statelog.StartRunner[*txn.Machine](t.Context(), nil, scheduler.Goroutines{}, "state", nil, slog.New(slog.DiscardHandler))}
 	t.Cleanup(c.runner.Wait)
 
-	letters, err := c.composeLetters("workers", make([]share.DeadLetter, 1), share.MaxBatchBytes)
-	require.Empty(t, letters, "the group may have a topic for dead letters")
+	deadLetters, err := c.composeDeadLetters("workers", make([]share.DeadLetter, 1), share.MaxBatchBytes)
+	require.Empty(t, deadLetters, "the group may have a topic for dead letters")
 	require.ErrorIs(t, err, core.ErrNotLeader)
 
 	_, _, err = c.namedQueues(nil, "workers")

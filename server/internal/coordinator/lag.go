@@ -10,7 +10,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/txn"
 )
@@ -73,7 +73,7 @@ type progress struct {
 	hidden  int           // number of offsets in topics that the caller may not describe
 }
 
-var errProgressUnknown = fault.New(fault.NotCoordinator, "the leader has changed while it measured the lag: retry")
+var errProgressUnknown = errcode.New(errcode.NotCoordinator, "the leader has changed while it measured the lag: retry")
 
 // confirmedProgress is like progressOf, but fails if the node has lost its machine, in which case the group would seem to have no lag.
 func (c *Coordinator) confirmedProgress(caller *broker.Caller, d *groups.Description) (progress, error) {
@@ -96,7 +96,7 @@ func (c *Coordinator) progressOf(caller *broker.Caller, d *groups.Description) (
 	})
 	for p, o := range offsets {
 		b, err := caller.Bounds(broker.Numbered(p.Number))
-		if errors.Is(err, fault.TopicForbidden) {
+		if errors.Is(err, errcode.TopicForbidden) {
 			g.hidden++
 		}
 		if err == nil && o.Next >= 0 {

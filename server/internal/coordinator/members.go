@@ -9,7 +9,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/txn"
@@ -28,7 +28,7 @@ type Pending[T any] struct {
 // begin begins a request, if the caller has the right read on the group.
 func begin[T any](c *Coordinator, caller *broker.Caller, group string, decide func(*txn.Machine, time.Time, func(T, error)) statelog.Change) *Pending[T] {
 	p := &Pending[T]{coordinator: c, done: make(chan error, 1)}
-	if err := caller.CheckGroup(api.RightRead, group); err != nil {
+	if err := caller.CheckGroup(api.PermissionRead, group); err != nil {
 		p.done <- err
 		return p
 	}
@@ -54,7 +54,7 @@ func (p *Pending[T]) Wait(caller *broker.Caller) (none T, err error) {
 	defer cancel()
 	err = p.coordinator.scheduler.Await(ctx, p.done)
 	if err != nil && err == ctx.Err() { // the machine may still set the value
-		return none, fault.NotCoordinator
+		return none, errcode.NotCoordinator
 	}
 	return p.value, err
 }
@@ -62,7 +62,7 @@ func (p *Pending[T]) Wait(caller *broker.Caller) (none T, err error) {
 // Join is [groups.Machine.Join], or a [groups.MixedJoin] for a consumer group. The caller pays for the member.
 func (c *Coordinator) Join(caller *broker.Caller, group string, r groups.JoinRequest) *Pending[groups.JoinResponse] {
 	r.Owner = caller.Meter.Owner()
-	if caller.MayUseGroup(api.RightRead, group) && c.hasConsumers(group) {
+	if caller.MayUseGroup(api.PermissionRead, group) && c.hasConsumers(group) {
 		a, err := c.joinConsumers(caller, group, &r)
 		p := &Pending[groups.JoinResponse]{coordinator: c, value: a, done: make(chan error, 1)}
 		p.done <- err
@@ -91,13 +91,13 @@ func (c *Coordinator) joinConsumers(caller *broker.Caller, group string, r *grou
 		return refusal, err
 	}
 	j.Heartbeat.TopicsVersion = c.node.Catalog().TopicsVersion()
-	err = c.write(caller, api.RightRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+	err = c.write(caller, api.PermissionRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 		if caller.Meter.Gone() {
 			return statelog.Change{}, errGone
 		}
 		return m.RegisterClassic(now, group, j)
 	})
-	if errors.Is(err, fault.MemberIDRequired) {
+	if errors.Is(err, errcode.MemberIDRequired) {
 		refusal.Member = j.Heartbeat.Member
 	}
 	if err != nil {
@@ -107,7 +107,7 @@ func (c *Coordinator) joinConsumers(caller *broker.Caller, group string, r *grou
 		return refusal, err
 	}
 	var a groups.JoinResponse
-	err = c.write(caller, api.RightRead, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
+	err = c.write(caller, api.PermissionRead, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
 		change, a, err = m.ReconcileClassic(now, group, j)
 		return change, err
 	})
@@ -126,7 +126,7 @@ func (c *Coordinator) Sync(caller *broker.Caller, group string, r groups.SyncReq
 
 // Heartbeat is [groups.Machine.Heartbeat]. It needs the right read, and waits only if it has news for the member.
 func (c *Coordinator) Heartbeat(caller *broker.Caller, group string, s groups.Sender) error {
-	if err := caller.CheckGroup(api.RightRead, group); err != nil {
+	if err := caller.CheckGroup(api.PermissionRead, group); err != nil {
 		return err
 	}
 	// In a mixed group, the classic members may be the only ones that are running, so they too must notice new partitions.
@@ -145,12 +145,12 @@ func (c *Coordinator) Heartbeat(caller *broker.Caller, group string, s groups.Se
 	if err == nil {
 		return nil
 	}
-	return c.read(caller, api.RightRead, group, heartbeat)
+	return c.read(caller, api.PermissionRead, group, heartbeat)
 }
 
 // Leave is [groups.Machine.Leave]. refused is valid if err is nil.
 func (c *Coordinator) Leave(caller *broker.Caller, group string, members []groups.Sender) (refused []error, err error) {
-	err = c.write(caller, api.RightRead, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
+	err = c.write(caller, api.PermissionRead, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
 		change, refused, err = m.Leave(now, group, members)
 		return change, err
 	})
@@ -168,7 +168,7 @@ func (c *Coordinator) Describe(caller *broker.Caller, names ...string) ([]Descri
 	all := make([]Description, len(names))
 	var allowed []*Description
 	for i, name := range names {
-		all[i].Name, all[i].Err = name, caller.CheckGroup(api.RightDescribe, name)
+		all[i].Name, all[i].Err = name, caller.CheckGroup(api.PermissionDescribe, name)
 		if all[i].Err == nil {
 			allowed = append(allowed, &all[i])
 		}
@@ -207,10 +207,10 @@ func (c *Coordinator) List(caller *broker.Caller) (all []groups.Description, err
 		return nil
 	})
 	if err != nil {
-		return nil, fault.New(fault.NotCoordinator, "%v", err)
+		return nil, errcode.New(errcode.NotCoordinator, "%v", err)
 	}
-	if !caller.MayUseCluster(api.RightDescribe) {
-		all = slices.DeleteFunc(all, func(d groups.Description) bool { return !caller.MayUseGroup(api.RightDescribe, d.Name) })
+	if !caller.MayUseCluster(api.PermissionDescribe) {
+		all = slices.DeleteFunc(all, func(d groups.Description) bool { return !caller.MayUseGroup(api.PermissionDescribe, d.Name) })
 	}
 	slices.SortFunc(all, func(a, b groups.Description) int { return cmp.Compare(a.Name, b.Name) })
 	return all, nil

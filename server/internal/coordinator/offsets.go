@@ -12,7 +12,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/txn"
 )
@@ -36,7 +36,7 @@ func (o *Offset) partition() groups.Partition {
 func (o *Offset) name() string { return fmt.Sprint(o.Partition.Topic(), "/", o.Partition.Index()) }
 
 // resolve sets Err for each partition that is unknown, or on whose topic the caller lacks a right.
-func (c *Coordinator) resolve(caller *broker.Caller, right api.Right, offsets []Offset) error {
+func (c *Coordinator) resolve(caller *broker.Caller, right api.Permission, offsets []Offset) error {
 	if err := c.runner.Load(c.limits.Stopping); err != nil { // otherwise a name could still mean a deleted topic
 		return c.fault(err)
 	}
@@ -52,7 +52,7 @@ func (c *Coordinator) resolve(caller *broker.Caller, right api.Right, offsets []
 
 // concernsNode reports whether an error of [broker.Caller.ResolveOnLeader] says nothing about the partition.
 func concernsNode(err error) bool {
-	return errors.Is(err, fault.NotLeader) || errors.Is(err, fault.Overloaded)
+	return errors.Is(err, errcode.NotLeader) || errors.Is(err, errcode.Overloaded)
 }
 
 // Commit stores offsets in one entry. It needs the right read on the group, and on each topic. The caller pays for them. r has
@@ -106,10 +106,10 @@ func (c *Coordinator) logOffsets(caller *broker.Caller, event, group string, off
 // commit completes r with the valid offsets, and makes the change that decide returns for it.
 func (c *Coordinator) commit(caller *broker.Caller, group string, r *groups.CommitRequest, offsets []Offset,
 	decide func(*txn.Machine, time.Time) (statelog.Change, error)) error {
-	if err := caller.CheckGroup(api.RightRead, group); err != nil {
+	if err := caller.CheckGroup(api.PermissionRead, group); err != nil {
 		return err
 	}
-	if err := c.resolve(caller, api.RightRead, offsets); err != nil {
+	if err := c.resolve(caller, api.PermissionRead, offsets); err != nil {
 		return err
 	}
 	r.Owner, r.Offsets, r.TopicIDs = caller.Meter.Owner(), make(map[groups.Partition]groups.Offset, len(offsets)), map[string][16]byte{}
@@ -127,7 +127,7 @@ func (c *Coordinator) commit(caller *broker.Caller, group string, r *groups.Comm
 	}
 	refused := c.payForCommit(caller, group, r)
 	if refused == nil {
-		refused = c.write(caller, api.RightRead, group, decide)
+		refused = c.write(caller, api.PermissionRead, group, decide)
 	}
 	for i := range offsets {
 		offsets[i].Err = cmp.Or(offsets[i].Err, refused, offsets[i].Check())
@@ -146,10 +146,10 @@ func (c *Coordinator) payForCommit(caller *broker.Caller, group string, r *group
 // Fetch sets the offsets that a group has in these partitions, and leaves the others unchanged. It needs the right describe on
 // the group, and on each topic. Unless sender is nil, [groups.Machine.CheckFetch] must accept it.
 func (c *Coordinator) Fetch(caller *broker.Caller, group string, sender *groups.Sender, offsets []Offset) error {
-	if err := c.resolve(caller, api.RightDescribe, offsets); err != nil {
+	if err := c.resolve(caller, api.PermissionDescribe, offsets); err != nil {
 		return err
 	}
-	return c.read(caller, api.RightDescribe, group, func(m *txn.Machine, _ time.Time) error {
+	return c.read(caller, api.PermissionDescribe, group, func(m *txn.Machine, _ time.Time) error {
 		for i := range offsets {
 			if offsets[i].Err != nil {
 				continue
@@ -176,7 +176,7 @@ func (c *Coordinator) FetchAll(caller *broker.Caller, group string, sender *grou
 	}
 	var all map[groups.Partition]groups.Offset
 	unstable := map[groups.Partition]bool{}
-	refused = c.read(caller, api.RightDescribe, group, func(m *txn.Machine, _ time.Time) error {
+	refused = c.read(caller, api.PermissionDescribe, group, func(m *txn.Machine, _ time.Time) error {
 		all = m.Offsets(group)
 		for p := range all {
 			if m.Unstable(group, p) {
@@ -190,7 +190,7 @@ func (c *Coordinator) FetchAll(caller *broker.Caller, group string, sender *grou
 	}
 	for _, p := range slices.SortedFunc(maps.Keys(all), comparePartitions) {
 		ref := broker.Named(p.Topic, p.Index)
-		if number, err := caller.Resolve(api.RightDescribe, &ref); err == nil && number == p.Number {
+		if number, err := caller.Resolve(api.PermissionDescribe, &ref); err == nil && number == p.Number {
 			offsets = append(offsets, Offset{Partition: ref, Offset: all[p], Unstable: unstable[p]})
 		}
 	}
@@ -201,7 +201,7 @@ func comparePartitions(a, b groups.Partition) int {
 	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Index, b.Index))
 }
 
-var errForbiddenOffsets = fault.New(fault.GroupForbidden, "the group has offsets in a topic that the user may not read")
+var errForbiddenOffsets = errcode.New(errcode.GroupForbidden, "the group has offsets in a topic that the user may not read")
 
 // Delete deletes an empty group with its offsets. It needs the right delete on the group. Unless an ACL allows that, it also needs
 // read on the offsets' topics, because grants on any topic count for groups that are not reserved.
@@ -213,9 +213,9 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 	defer leave()
 	var partitions []groups.Partition
 	shares := false
-	err = c.read(caller, api.RightDelete, group, func(m *txn.Machine, _ time.Time) error {
+	err = c.read(caller, api.PermissionDelete, group, func(m *txn.Machine, _ time.Time) error {
 		if m.Summary(group).State == groups.Dead {
-			return fault.UnknownGroup
+			return errcode.UnknownGroup
 		}
 		partitions, shares = slices.Collect(maps.Keys(m.Offsets(group))), m.Shares.Has(group)
 		for _, number := range m.Shares.Partitions(group) {
@@ -226,20 +226,20 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 	if err != nil {
 		return err
 	}
-	byACL, allowed := caller.HasGroupACL(api.RightDelete, group), map[uint32]bool{}
+	byACL, allowed := caller.HasGroupACL(api.PermissionDelete, group), map[uint32]bool{}
 	forbidden := func(number uint32) bool {
 		if byACL || allowed[number] {
 			return false
 		}
-		_, err := caller.Resolve(api.RightRead, new(broker.Numbered(number)))
-		allowed[number] = err == nil || errors.Is(err, fault.UnknownTopic)
+		_, err := caller.Resolve(api.PermissionRead, new(broker.Numbered(number)))
+		allowed[number] = err == nil || errors.Is(err, errcode.UnknownTopic)
 		return !allowed[number]
 	}
 	if slices.ContainsFunc(partitions, func(p groups.Partition) bool { return forbidden(p.Number) }) {
 		return errForbiddenOffsets
 	}
 	for more := true; more; {
-		err := c.write(caller, api.RightDelete, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
+		err := c.write(caller, api.PermissionDelete, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
 			if shares {
 				if slices.ContainsFunc(m.Shares.Partitions(group), forbidden) { // a worker has begun a queue since the check
 					return change, errForbiddenOffsets
@@ -248,7 +248,7 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 				return change, err
 			}
 			if state := m.Summary(group).State; state != groups.Empty && state != groups.Dead {
-				return change, fault.GroupNotEmpty
+				return change, errcode.GroupNotEmpty
 			}
 			change, partitions = m.Delete(now, group, partitions, false)
 			more = len(partitions) > 0
@@ -266,9 +266,9 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 // It sets Err for the offsets that stay because a member subscribes to their topic: see [groups.Machine.Subscribed].
 func (c *Coordinator) DeleteOffsets(caller *broker.Caller, group string, offsets []Offset) error {
 	if group == "" {
-		return fault.InvalidGroup
+		return errcode.InvalidGroup
 	}
-	if err := c.resolve(caller, api.RightRead, offsets); err != nil {
+	if err := c.resolve(caller, api.PermissionRead, offsets); err != nil {
 		return err
 	}
 	leave, err := caller.Meter.EnterScan()
@@ -286,9 +286,9 @@ func (c *Coordinator) DeleteOffsets(caller *broker.Caller, group string, offsets
 	partitions = slices.Compact(partitions)
 	for {
 		var subscribed map[string]bool
-		err := c.write(caller, api.RightDelete, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
+		err := c.write(caller, api.PermissionDelete, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
 			if m.Summary(group).State == groups.Dead || m.Shares.Has(group) {
-				return change, fault.UnknownGroup
+				return change, errcode.UnknownGroup
 			}
 			if subscribed, err = m.Subscribed(group, partitions); err != nil {
 				return change, err
@@ -299,7 +299,7 @@ func (c *Coordinator) DeleteOffsets(caller *broker.Caller, group string, offsets
 		})
 		for i := range offsets {
 			if o := &offsets[i]; o.Err == nil && subscribed[o.Partition.Topic()] {
-				o.Err = fault.Subscribed
+				o.Err = errcode.Subscribed
 			}
 		}
 		if err != nil {

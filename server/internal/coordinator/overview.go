@@ -8,7 +8,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/assignor"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/share"
@@ -149,7 +149,7 @@ func (c *Coordinator) inspect(caller *broker.Caller, name string) (d groups.Desc
 	case all[0].Err != nil:
 		return d, g, all[0].Err
 	case d.State == groups.Dead:
-		return d, g, explainRefusal(name, fault.UnknownGroup)
+		return d, g, explainRefusal(name, errcode.UnknownGroup)
 	}
 	count := c.measure(func(m *txn.Machine) int { return m.Size(name).Offsets })
 	each := limit.GrowthFactor * offsetMemory
@@ -236,13 +236,13 @@ func subscriptionOf(caller *broker.Caller, m *groups.Member, maxTopics int) (_ *
 	switch c := m.Consumer; {
 	case c != nil:
 		names = c.Topics
-		s.Surplus = countWithout(c.Assigned, c.Target)
+		s.Revoking = countWithout(c.Assigned, c.Target)
 		s.Missing = countWithout(c.Target, c.Assigned)
 		s.Restarting = c.Epoch == groups.StaticLeaveEpoch
 		if _, hidden := NamePartitions(caller, slices.Concat(c.Assigned, c.Target)); hidden != nil {
 			s.Hidden = true // the pattern could give the name away
 		} else {
-			s.Pattern = fault.Shorten(c.Pattern)
+			s.Pattern = errcode.Shorten(c.Pattern)
 		}
 	case m.Share != nil:
 		names = m.Share.Topics
@@ -250,7 +250,7 @@ func subscriptionOf(caller *broker.Caller, m *groups.Member, maxTopics int) (_ *
 		return nil, false
 	}
 	for _, name := range names[:min(len(names), maxTopics)] {
-		if caller.May(api.RightDescribe, name) {
+		if caller.Allows(api.PermissionDescribe, name) {
 			s.Topics = append(s.Topics, name)
 		} else {
 			s.Hidden = true
@@ -274,7 +274,7 @@ func (c *Coordinator) deleteGroup(caller *broker.Caller, g api.GroupName) (api.N
 }
 
 func (c *Coordinator) deleteGroupOffsets(caller *broker.Caller, s api.GroupTopic) (none api.None, err error) {
-	if err := cmp.Or(caller.CheckGroup(api.RightDelete, s.Group), caller.CheckTopic(api.RightRead, s.Topic)); err != nil {
+	if err := cmp.Or(caller.CheckGroup(api.PermissionDelete, s.Group), caller.CheckTopic(api.PermissionRead, s.Topic)); err != nil {
 		return none, err
 	}
 	g, err := c.describeGroup(caller, api.GroupSelection(s))
@@ -282,7 +282,7 @@ func (c *Coordinator) deleteGroupOffsets(caller *broker.Caller, s api.GroupTopic
 		return none, err
 	}
 	if len(g.Offsets) == 0 {
-		return none, fault.New(fault.UnknownTopic, "group %.250q has no offsets in topic %q", s.Group, s.Topic)
+		return none, errcode.New(errcode.UnknownTopic, "group %.250q has no offsets in topic %q", s.Group, s.Topic)
 	}
 	if g.Type == api.ShareGroup {
 		topics := []RemovedTopic{{Name: s.Topic}}
@@ -307,10 +307,10 @@ func firstRefusal(offsets []Offset) (err error) {
 // explainRefusal adds a message to the bare kinds with which the machine refuses a change. Kafka's protocol has only codes for them.
 func explainRefusal(group string, err error) error {
 	switch err {
-	case fault.UnknownGroup:
-		return fault.New(fault.UnknownGroup, "group %.250q does not exist", group)
-	case fault.GroupNotEmpty, fault.Subscribed, fault.UnknownMember, fault.Rebalancing:
-		return fault.New(fault.GroupNotEmpty, "group %.250q has members: stop them first (static and crashed ones stay until their sessions end)", group)
+	case errcode.UnknownGroup:
+		return errcode.New(errcode.UnknownGroup, "group %.250q does not exist", group)
+	case errcode.GroupNotEmpty, errcode.Subscribed, errcode.UnknownMember, errcode.Rebalancing:
+		return errcode.New(errcode.GroupNotEmpty, "group %.250q has members: stop them first (static and crashed ones stay until their sessions end)", group)
 	}
 	return err
 }

@@ -11,13 +11,13 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
 )
 
 // resetGroup changes all offsets in one entry, except that a share group needs one for each [share.MaxMoves] partitions.
 func (c *Coordinator) resetGroup(caller *broker.Caller, r api.Reset) (result api.ResetResult, err error) {
-	if err := caller.CheckGroup(api.RightRead, r.Group); err != nil {
+	if err := caller.CheckGroup(api.PermissionRead, r.Group); err != nil {
 		return result, err
 	}
 	leave, err := caller.Meter.EnterChange()
@@ -28,12 +28,12 @@ func (c *Coordinator) resetGroup(caller *broker.Caller, r api.Reset) (result api
 	d, old, err := c.inspect(caller, r.Group)
 	shares := d.Kind == groups.Share
 	switch {
-	case errors.Is(err, fault.UnknownGroup) && r.Create:
+	case errors.Is(err, errcode.UnknownGroup) && r.Create:
 		shares = r.Share
 	case err != nil:
 		return result, err
 	case r.Share && !shares:
-		return result, fault.New(fault.Contradiction, "group %.250q exists, and is not a share group: delete it, or use another name", r.Group)
+		return result, errcode.New(errcode.Contradiction, "group %.250q exists, and is not a share group: delete it, or use another name", r.Group)
 	}
 	offsets, err := c.planReset(caller, &r, old)
 	if err != nil {
@@ -51,7 +51,7 @@ func (c *Coordinator) resetGroup(caller *broker.Caller, r api.Reset) (result api
 	refused := firstRefusal(offsets)
 	if err == nil && refused != nil && slices.ContainsFunc(offsets, func(o Offset) bool { return o.Err == nil }) {
 		// A topic or a permission has gone since the plan. The kind tells the client that something was applied.
-		return result, fault.New(fault.IO, "only some offsets were changed: %v", refused)
+		return result, errcode.New(errcode.IO, "only some offsets were changed: %v", refused)
 	}
 	return result, explainRefusal(r.Group, cmp.Or(err, refused))
 }
@@ -92,10 +92,10 @@ func (c *Coordinator) planReset(caller *broker.Caller, r *api.Reset, base progre
 	partitions := slices.Compact(slices.Sorted(slices.Values(r.Partitions)))
 	for _, name := range topics {
 		t, err := caller.Topic(name)
-		if errors.Is(err, fault.UnknownTopic) {
-			err = fault.New(fault.UnknownTopic, "topic %.250q does not exist", name)
+		if errors.Is(err, errcode.UnknownTopic) {
+			err = errcode.New(errcode.UnknownTopic, "topic %.250q does not exist", name)
 		}
-		if err = cmp.Or(caller.CheckTopic(api.RightRead, name), err); err != nil {
+		if err = cmp.Or(caller.CheckTopic(api.PermissionRead, name), err); err != nil {
 			return nil, err
 		}
 		selected, err := target.offsetsIn(t, partitions)
@@ -103,12 +103,12 @@ func (c *Coordinator) planReset(caller *broker.Caller, r *api.Reset, base progre
 			return nil, err
 		}
 		if len(offsets)+len(selected) > api.MaxGroupOffsets {
-			return nil, fault.New(fault.InvalidPartitions, "a reset can have at most %d partitions: name fewer topics", api.MaxGroupOffsets)
+			return nil, errcode.New(errcode.InvalidPartitions, "a reset can have at most %d partitions: name fewer topics", api.MaxGroupOffsets)
 		}
 		offsets = append(offsets, selected...)
 	}
 	if len(offsets) == 0 {
-		return nil, fault.New(fault.Contradiction, "there is no offset for these partitions to start from")
+		return nil, errcode.New(errcode.Contradiction, "there is no offset for these partitions to start from")
 	}
 	if err := caller.Meter.Take(len(offsets) * shownMemory); err != nil {
 		return nil, err
@@ -133,9 +133,9 @@ func topicsToReset(r *api.Reset, base progress) ([]string, error) {
 			topics = append(topics, o.Topic)
 		}
 	case base.hidden > 0:
-		return nil, fault.New(fault.TopicForbidden, "the group also has offsets in topics that the user may not read: name a topic")
+		return nil, errcode.New(errcode.TopicForbidden, "the group also has offsets in topics that the user may not read: name a topic")
 	case len(base.offsets) == 0:
-		return nil, fault.New(fault.Contradiction, "the group has no offsets that say which topics to reset: name a topic")
+		return nil, errcode.New(errcode.Contradiction, "the group has no offsets that say which topics to reset: name a topic")
 	default:
 		topics = topicsOf(base.offsets)
 	}
@@ -156,7 +156,7 @@ type resetTarget struct {
 func targetOf(r *api.Reset, base progress) (t resetTarget, err error) {
 	ways := []bool{r.To != "", r.Shift != nil, r.ToGroup != "", len(r.Offsets) > 0}
 	if len(slices.DeleteFunc(ways, func(given bool) bool { return !given })) != 1 {
-		return t, fault.New(fault.Contradiction, "a reset needs exactly one of to, shift, to_group and offsets")
+		return t, errcode.New(errcode.Contradiction, "a reset needs exactly one of to, shift, to_group and offsets")
 	}
 	if r.To != "" {
 		return parseTarget(r.To)
@@ -191,16 +191,16 @@ func parseTarget(to string) (resetTarget, error) {
 	if at, err := time.Parse(time.RFC3339, to); err == nil {
 		return resetTarget{time: &at}, nil
 	}
-	return resetTarget{}, fault.New(fault.Contradiction, "to %q: must be earliest, latest, an offset, or a time such as 2026-01-05T10:00:00Z", to)
+	return resetTarget{}, errcode.New(errcode.Contradiction, "to %q: must be earliest, latest, an offset, or a time such as 2026-01-05T10:00:00Z", to)
 }
 
 func (t *resetTarget) add(o api.NewOffset) error {
 	if _, twice := t.byTopic[o.Topic][o.Partition]; twice {
-		return fault.New(fault.Contradiction, "%s/%d is given twice", o.Topic, o.Partition)
+		return errcode.New(errcode.Contradiction, "%s/%d is given twice", o.Topic, o.Partition)
 	}
 	offset := groups.Offset{Next: int64(o.Offset), Metadata: o.Metadata}
 	if offset.Check() != nil {
-		return fault.New(fault.Contradiction, "the metadata of %s/%d: must have at most %d characters", o.Topic, o.Partition, groups.MaxMetadata)
+		return errcode.New(errcode.Contradiction, "the metadata of %s/%d: must have at most %d characters", o.Topic, o.Partition, groups.MaxMetadata)
 	}
 	if t.byTopic[o.Topic] == nil {
 		t.byTopic[o.Topic] = map[int32]groups.Offset{}
@@ -214,7 +214,7 @@ func (t *resetTarget) add(o api.NewOffset) error {
 func (t *resetTarget) offsetsIn(topic broker.Topic, only []int32) (offsets []Offset, err error) {
 	for _, index := range append(slices.Sorted(maps.Keys(t.byTopic[topic.Name])), only...) {
 		if index < 0 || int(index) >= len(topic.Partitions) {
-			return nil, fault.New(fault.UnknownTopic, "topic %q has no partition %d", topic.Name, index)
+			return nil, errcode.New(errcode.UnknownTopic, "topic %q has no partition %d", topic.Name, index)
 		}
 	}
 	for i := range topic.Partitions {
@@ -245,7 +245,7 @@ func (t *resetTarget) fit(caller *broker.Caller, o *Offset) error {
 	}
 	within := min(max(wanted, bounds.Start), bounds.Stable)
 	if t.exact && within != wanted {
-		return fault.New(fault.OutOfRange, "offset %d of %s: must be between its first offset, %d, and its end, %d", wanted, o.name(), bounds.Start, bounds.Stable)
+		return errcode.New(errcode.OutOfRange, "offset %d of %s: must be between its first offset, %d, and its end, %d", wanted, o.name(), bounds.Start, bounds.Stable)
 	}
 	o.Next = int64(within)
 	return nil

@@ -10,7 +10,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/txn"
 )
@@ -24,7 +24,7 @@ func (c *Coordinator) handleSettings() {
 }
 
 func (c *Coordinator) settings(caller *broker.Caller, g api.GroupName) (all api.GroupSettings, err error) {
-	err = c.read(caller, api.RightDescribeConfigs, g.Group, func(m *txn.Machine, _ time.Time) error {
+	err = c.read(caller, api.PermissionDescribeConfigs, g.Group, func(m *txn.Machine, _ time.Time) error {
 		for _, s := range m.Settings(g.Group) {
 			all.Settings = append(all.Settings, api.GroupSetting(s))
 		}
@@ -39,9 +39,9 @@ func (c *Coordinator) configure(caller *broker.Caller, s api.GroupChange) (struc
 		changes = append(changes, groups.SettingChange{Name: name, Value: s.Settings[name]})
 	}
 	by := groups.Author{Owner: caller.Meter.Owner(), User: caller.User().Name, MayWrite: func(topic string) error {
-		return caller.CheckTopic(api.RightWrite, topic)
+		return caller.CheckTopic(api.PermissionWrite, topic)
 	}}
-	err := c.write(caller, api.RightAlterConfigs, s.Group, func(m *txn.Machine, _ time.Time) (statelog.Change, error) {
+	err := c.write(caller, api.PermissionAlterConfigs, s.Group, func(m *txn.Machine, _ time.Time) (statelog.Change, error) {
 		change, err := m.Configure(s.Group, by, changes, s.Replace)
 		if s.DryRun {
 			change = statelog.Change{}
@@ -55,7 +55,7 @@ func (c *Coordinator) configure(caller *broker.Caller, s api.GroupChange) (struc
 	for _, setting := range changes {
 		described = append(described, setting.Name+"="+*cmp.Or(setting.Value, new("default")))
 	}
-	c.broker.LogChange(caller.Origin(), nil, "group altered", "group", s.Group, "settings", fault.Shorten(strings.Join(described, " ")), "replace", s.Replace)
+	c.broker.LogChange(caller.Origin(), nil, "group altered", "group", s.Group, "settings", errcode.Shorten(strings.Join(described, " ")), "replace", s.Replace)
 	return struct{}{}, nil
 }
 
@@ -65,7 +65,7 @@ func (c *Coordinator) Configured(caller *broker.Caller) ([]string, error) {
 }
 
 func (c *Coordinator) configured(caller *broker.Caller, _ struct{}) (names []string, err error) {
-	if err := caller.CheckCluster(api.RightDescribeConfigs); err != nil {
+	if err := caller.CheckCluster(api.PermissionDescribeConfigs); err != nil {
 		return nil, err
 	}
 	err = c.runner.Read(c.limits.Stopping, func(m *txn.Machine, _ time.Time) error {

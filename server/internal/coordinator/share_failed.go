@@ -9,7 +9,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/share"
 	"github.com/zue-log/zue/server/internal/txn"
@@ -61,7 +61,7 @@ type failedQueue struct {
 
 // failedQueues returns the selected queues that have failed jobs, and a result with the counts of the other failed jobs.
 // The caller needs a permission on the group and on the topics of these queues.
-func (c *Coordinator) failedQueues(caller *broker.Caller, right api.Right, query api.JobQuery) (found []failedQueue, result api.FailedJobs, err error) {
+func (c *Coordinator) failedQueues(caller *broker.Caller, right api.Permission, query api.JobQuery) (found []failedQueue, result api.FailedJobs, err error) {
 	if err := caller.CheckGroup(right, query.Group); err != nil {
 		return nil, result, err
 	}
@@ -84,8 +84,8 @@ func (c *Coordinator) failedQueues(caller *broker.Caller, right api.Right, query
 	if err != nil {
 		return nil, result, err
 	}
-	if hidden > 0 && query.Topic == "" && right != api.RightDescribe {
-		return nil, result, fault.New(fault.TopicForbidden, "the group also reads topics that the user may not read: name a topic")
+	if hidden > 0 && query.Topic == "" && right != api.PermissionDescribe {
+		return nil, result, errcode.New(errcode.TopicForbidden, "the group also reads topics that the user may not read: name a topic")
 	}
 	if query.Topic != "" {
 		queues = slices.DeleteFunc(queues, func(q Queue) bool { return q.Partition.Topic() != query.Topic })
@@ -93,7 +93,7 @@ func (c *Coordinator) failedQueues(caller *broker.Caller, right api.Right, query
 	c.expireJobs(query.Group)
 	err = c.runner.Read(c.limits.Stopping, func(m *txn.Machine, _ time.Time) error {
 		if m.Summary(query.Group).Kind != groups.Share {
-			return fault.New(fault.UnknownGroup, "there is no share group %.250q", query.Group)
+			return errcode.New(errcode.UnknownGroup, "there is no share group %.250q", query.Group)
 		}
 		for _, q := range queues {
 			failures, more := m.Shares.Failures(query.Group, q.Partition.Number())
@@ -113,7 +113,7 @@ func (c *Coordinator) failedQueues(caller *broker.Caller, right api.Right, query
 }
 
 func (c *Coordinator) listFailedJobs(caller *broker.Caller, query api.JobQuery) (api.FailedJobs, error) {
-	queues, result, err := c.failedQueues(caller, api.RightDescribe, query)
+	queues, result, err := c.failedQueues(caller, api.PermissionDescribe, query)
 	if err != nil {
 		return api.FailedJobs{}, err
 	}
@@ -126,7 +126,7 @@ func (c *Coordinator) listFailedJobs(caller *broker.Caller, query api.JobQuery) 
 }
 
 func (c *Coordinator) redrive(caller *broker.Caller, query api.JobQuery) (api.FailedJobs, error) {
-	queues, result, err := c.failedQueues(caller, api.RightRead, query)
+	queues, result, err := c.failedQueues(caller, api.PermissionRead, query)
 	if err != nil {
 		return api.FailedJobs{}, err
 	}
@@ -153,7 +153,7 @@ func (c *Coordinator) redrive(caller *broker.Caller, query api.JobQuery) (api.Fa
 }
 
 func (c *Coordinator) forgetJobs(caller *broker.Caller, query api.JobsToForget) (api.FailedJobs, error) {
-	queues, _, err := c.failedQueues(caller, api.RightRead, query.JobQuery)
+	queues, _, err := c.failedQueues(caller, api.PermissionRead, query.JobQuery)
 	if err != nil {
 		return api.FailedJobs{}, err
 	}
@@ -174,7 +174,7 @@ func (c *Coordinator) changeFailures(
 		err := c.runner.Begin(c.limits.Stopping, func(m *txn.Machine, _ time.Time) statelog.Change {
 			change, failures := decide(m.Shares, q.partition.Number())
 			jobs.add(q.partition, failures)
-			change.Answers = append(change.Answers, func(err error) { committed <- err })
+			change.Responses = append(change.Responses, func(err error) { committed <- err })
 			return change
 		})
 		if err != nil {

@@ -13,7 +13,7 @@ import (
 	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/share"
 	"github.com/zue-log/zue/server/internal/txn"
 )
@@ -100,7 +100,7 @@ func (f *shareFetch) run() error {
 		f.prepareAcks()
 	}
 	for {
-		if err := cmp.Or(f.caller.CheckGroup(api.RightRead, f.Group), f.resolve()); err != nil {
+		if err := cmp.Or(f.caller.CheckGroup(api.PermissionRead, f.Group), f.resolve()); err != nil {
 			return err
 		}
 		a, err := f.step()
@@ -139,27 +139,27 @@ func (f *shareFetch) run() error {
 
 // enterShare checks that the caller may read a group, and loads the machine. Before that, a name could still mean a deleted topic.
 func (c *Coordinator) enterShare(caller *broker.Caller, group string) error {
-	if err := caller.CheckGroup(api.RightRead, group); err != nil {
+	if err := caller.CheckGroup(api.PermissionRead, group); err != nil {
 		return err
 	}
-	return c.broker.Fault(c.runner.Load(c.limits.Stopping))
+	return c.broker.Error(c.runner.Load(c.limits.Stopping))
 }
 
-var errGroupDeleted = fault.New(fault.UnknownGroup, "the share group was deleted, or has never existed, or has lost its position in the topic")
+var errGroupDeleted = errcode.New(errcode.UnknownGroup, "the share group was deleted, or has never existed, or has lost its position in the topic")
 
-var errManyAcks = fault.New(fault.InvalidRequest, "a request can acknowledge records of at most %d partitions", share.MaxQueues)
+var errManyAcks = errcode.New(errcode.InvalidRequest, "a request can acknowledge records of at most %d partitions", share.MaxQueues)
 
 func (f *shareFetch) prepareAcks() {
 	for i := range f.Acks {
 		a := &f.Acks[i]
-		number, err := f.caller.Resolve(api.RightRead, &a.Partition)
+		number, err := f.caller.Resolve(api.PermissionRead, &a.Partition)
 		if i >= share.MaxQueues {
 			err = errManyAcks
 		}
 		a.Err = cmp.Or(err, a.Err)
 		f.acks.Acks = append(f.acks.Acks, share.Acks{Partition: number, Holder: f.Holder.Name, List: a.List, Err: a.Err})
 	}
-	f.coordinator.prepareLetters(f.acks, share.MaxBatchBytes)
+	f.coordinator.prepareDeadLetters(f.acks, share.MaxBatchBytes)
 }
 
 // resolve finds the partitions that the caller may read, and their bounds.
@@ -173,12 +173,12 @@ func (f *shareFetch) resolve() error {
 		if p.Err != nil {
 			continue
 		}
-		number, err := f.caller.Resolve(api.RightRead, &p.Ref)
+		number, err := f.caller.Resolve(api.PermissionRead, &p.Ref)
 		if concernsNode(err) {
 			return err
 		}
 		if err == nil && wire.ReservedTopic(p.Ref.Topic()) { // the group would find its own records there, and never come to rest
-			err = fault.New(fault.TopicForbidden, "the internal topic %s cannot be a queue", p.Ref.Topic())
+			err = errcode.New(errcode.TopicForbidden, "the internal topic %s cannot be a queue", p.Ref.Topic())
 		}
 		b, deleted := f.caller.Bounds(p.Ref)
 		if p.Err = cmp.Or(err, deleted); p.Err == nil {
@@ -193,7 +193,7 @@ func (f *shareFetch) resolve() error {
 func (f *shareFetch) step() (a share.Acquisition, err error) {
 	c := f.coordinator
 	var committed chan error
-	if f.acks != nil && len(f.acks.Letters) > 0 {
+	if f.acks != nil && len(f.acks.DeadLetters) > 0 {
 		defer c.broker.KeepTopics()()
 	}
 	err = c.runner.Begin(c.limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change) {
@@ -210,7 +210,7 @@ func (f *shareFetch) step() (a share.Acquisition, err error) {
 		}
 		if f.acks != nil || len(a.Deliveries) > 0 {
 			committed = make(chan error, 1)
-			change.Answers = append(change.Answers, func(err error) { committed <- err })
+			change.Responses = append(change.Responses, func(err error) { committed <- err })
 		}
 		return change
 	})
@@ -219,7 +219,7 @@ func (f *shareFetch) step() (a share.Acquisition, err error) {
 	}
 	if err != nil {
 		f.settle(a.Deliveries)
-		return a, c.broker.Fault(err)
+		return a, c.broker.Error(err)
 	}
 	for i := 0; f.acks != nil && i < len(f.Acks); i++ {
 		f.Acks[i].Err = f.acks.Acks[i].Err
@@ -312,7 +312,7 @@ func (f *shareFetch) startQueues(missing []int, settings *share.Settings) error 
 			var err error
 			width, err = consult(c, func(m *txn.Machine, _ time.Time) int32 { return m.Shares.Width(f.Group, topic.Partitions) })
 			if err != nil {
-				return c.broker.Fault(err)
+				return c.broker.Error(err)
 			}
 		}
 		offset := bounds.Until(settings)
@@ -342,7 +342,7 @@ func (f *shareFetch) startQueues(missing []int, settings *share.Settings) error 
 		change, refused = m.Shares.Start(now, f.Group, f.caller.Meter.Owner(), positions)
 		return change, nil
 	})
-	return cmp.Or(c.broker.Fault(err), refused)
+	return cmp.Or(c.broker.Error(err), refused)
 }
 
 // widthOf returns the number of a topic's partitions at the time when the group begins to read it. A request for receipts has listed
@@ -357,7 +357,7 @@ func (f *shareFetch) widthOf(topic broker.Topic) int32 {
 // acknowledgeIn is [share.Machine.Acknowledge]. It leaves out the dead letters for a topic that was deleted since they were prepared,
 // because a refused entry would make the runner load the machine again. The caller keeps the topics if there are letters or appends.
 func (c *Coordinator) acknowledgeIn(m *txn.Machine, now time.Time, r *share.AckRequest) statelog.Change {
-	r.Letters = c.deliverable(m, r.Group, r.Letters)
+	r.DeadLetters = c.deliverable(m, r.Group, r.DeadLetters)
 	applied := c.options.Observer.Acknowledging(r)
 	defer applied()
 	return m.Shares.Acknowledge(now, r)

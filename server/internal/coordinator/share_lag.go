@@ -62,7 +62,7 @@ type ageReader struct {
 
 // isGap reports whether a span surely has no records. It does not look into the bucket, because that would delay each scrape.
 func (r *ageReader) isGap(s broker.Span) bool {
-	localStart, err := r.caller.LocalStart(s.Partition)
+	localStart, err := r.caller.LocalLogStartOffset(s.Partition)
 	if err != nil || s.From < localStart {
 		return false
 	}
@@ -119,8 +119,8 @@ func LargestCounts(counts map[string]int) (all []GroupCount) {
 	return all[:min(len(all), maxLags)]
 }
 
-// FailingLetters returns the number of groups whose last attempt to write dead letters has failed.
-func (c *Coordinator) FailingLetters() int { return int(c.failingLetters.Load()) }
+// FailingDeadLetters returns the number of groups whose last attempt to write dead letters has failed.
+func (c *Coordinator) FailingDeadLetters() int { return int(c.failingDeadLetters.Load()) }
 
 // FullOfDelays returns the number of queues that deliver no new records because too many are delayed.
 func (c *Coordinator) FullOfDelays() int {

@@ -13,38 +13,38 @@ import (
 	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/share"
 	"github.com/zue-log/zue/server/internal/txn"
 	"github.com/zue-log/zue/storage/batch"
 )
 
 const (
-	// letterInterval is the time between two searches for dead offsets, and letterRetry that between two attempts for a group that has failed.
-	letterInterval, letterRetry = 100 * time.Millisecond, 2 * time.Second
-	// letterTime is how long the letters for one entry may take. Each may need another batch to be read and decompressed.
-	letterTime = time.Second
-	// letterHeader begins the keys of the headers that Kafka gives a dead letter.
-	letterHeader = reservedHeader + "errors."
+	// deadLetterInterval is the time between two searches for dead offsets, and deadLetterRetry that between two attempts for a group that has failed.
+	deadLetterInterval, deadLetterRetry = 100 * time.Millisecond, 2 * time.Second
+	// deadLetterTime is how long the letters for one entry may take. Each may need another batch to be read and decompressed.
+	deadLetterTime = time.Second
+	// deadLetterHeader begins the keys of the headers that Kafka gives a dead letter.
+	deadLetterHeader = reservedHeader + "errors."
 	// reservedHeader begins the keys of the headers that a dead letter never takes from its record.
 	reservedHeader = "__dlq."
 )
 
-// prepareLetters adds the dead letters that a request will cause, as far as they can be written and fit into room bytes.
-func (c *Coordinator) prepareLetters(r *share.AckRequest, room int) {
+// prepareDeadLetters adds the dead letters that a request will cause, as far as they can be written and fit into room bytes.
+func (c *Coordinator) prepareDeadLetters(r *share.AckRequest, room int) {
 	fails := func(a share.Ack) bool { return a.Outcome == share.Release || a.Outcome == share.Reject }
 	if !slices.ContainsFunc(r.Acks, func(a share.Acks) bool { return slices.ContainsFunc(a.List, fails) }) {
 		return
 	}
 	doomed := peek(c, func(m *txn.Machine, _ time.Time) []share.DeadLetter { return m.Shares.Doomed(r) })
 	if len(doomed) > 0 {
-		r.Letters, _ = c.composeLetters(r.Group, doomed, room) // writeDeadLetters reports the error
+		r.DeadLetters, _ = c.composeDeadLetters(r.Group, doomed, room) // writeDeadLetters reports the error
 	}
 }
 
 // deliverable returns the letters whose partition still belongs to the group's topic for them.
-func (c *Coordinator) deliverable(m *txn.Machine, group string, all []share.Letters) []share.Letters {
-	return slices.DeleteFunc(all, func(l share.Letters) bool {
+func (c *Coordinator) deliverable(m *txn.Machine, group string, all []share.DeadLetters) []share.DeadLetters {
+	return slices.DeleteFunc(all, func(l share.DeadLetters) bool {
 		name := m.Shares.Settings(group).DeadLetters.Topic
 		if l.Batch == nil {
 			return name != ""
@@ -57,12 +57,12 @@ func (c *Coordinator) deliverable(m *txn.Machine, group string, all []share.Lett
 // writeDeadLetters writes the dead letters that no request has written, until the server stops. It logs each new kind of failure.
 func (c *Coordinator) writeDeadLetters() {
 	type failure struct {
-		kind    fault.Kind
+		kind    errcode.Kind
 		retryAt time.Time
 	}
 	failures := map[string]failure{}
-	for c.scheduler.Sleep(c.limits.Stopping, letterInterval) == nil {
-		waiting := c.UnwrittenLetters()
+	for c.scheduler.Sleep(c.limits.Stopping, deadLetterInterval) == nil {
+		waiting := c.UnwrittenDeadLetters()
 		maps.DeleteFunc(failures, func(group string, _ failure) bool { return waiting[group] == 0 })
 		for _, group := range slices.Sorted(maps.Keys(waiting)) {
 			last, failed := failures[group]
@@ -74,43 +74,43 @@ func (c *Coordinator) writeDeadLetters() {
 				delete(failures, group)
 				continue
 			}
-			kind := fault.Of(err).Kind
+			kind := errcode.Of(err).Kind
 			if kind != last.kind {
 				c.logger.Warn("cannot write dead letters; their records stay pending", "group", group, "records", waiting[group], "err", err)
 			}
-			failures[group] = failure{kind, c.now().Add(letterRetry)}
+			failures[group] = failure{kind, c.now().Add(deadLetterRetry)}
 		}
-		c.failingLetters.Store(int64(len(failures)))
+		c.failingDeadLetters.Store(int64(len(failures)))
 	}
 }
 
-// UnwrittenLetters returns the number of records that wait for their dead letters, for each group that has some. It checks no rights.
-func (c *Coordinator) UnwrittenLetters() map[string]int {
+// UnwrittenDeadLetters returns the number of records that wait for their dead letters, for each group that has some. It checks no rights.
+func (c *Coordinator) UnwrittenDeadLetters() map[string]int {
 	return peek(c, func(m *txn.Machine, _ time.Time) map[string]int { return m.Shares.Unburied() })
 }
 
 // bury writes one entry with dead letters of a group. It returns the first reason why it has left one out. A retry begins at a random
-// letter, because the first ones could use up letterTime again and again.
+// letter, because the first ones could use up deadLetterTime again and again.
 func (c *Coordinator) bury(group string, retry bool) error {
 	dead := peek(c, func(m *txn.Machine, _ time.Time) []share.DeadLetter { return m.Shares.DeadLetters(group) })
 	if retry && len(dead) > 0 {
 		first := c.scheduler.IntN(len(dead))
 		dead = slices.Concat(dead[first:], dead[:first])
 	}
-	letters, refused := c.composeLetters(group, dead, share.MaxBatchBytes)
-	if len(letters) == 0 {
+	deadLetters, refused := c.composeDeadLetters(group, dead, share.MaxBatchBytes)
+	if len(deadLetters) == 0 {
 		return refused
 	}
 	defer c.broker.KeepTopics()()
 	err := c.runner.Write(c.limits.Stopping, func(m *txn.Machine, _ time.Time) (statelog.Change, error) {
-		return m.Shares.Bury(group, c.deliverable(m, group, letters)), nil
+		return m.Shares.Bury(group, c.deliverable(m, group, deadLetters)), nil
 	})
 	return cmp.Or(err, refused)
 }
 
-// composeLetters returns the letters for up to MaxQueues dead offsets, with at most room bytes. It leaves out each letter that cannot be
+// composeDeadLetters returns the letters for up to MaxQueues dead offsets, with at most room bytes. It leaves out each letter that cannot be
 // written, and returns the first reason.
-func (c *Coordinator) composeLetters(group string, dead []share.DeadLetter, room int) (all []share.Letters, refused error) {
+func (c *Coordinator) composeDeadLetters(group string, dead []share.DeadLetter, room int) (all []share.DeadLetters, refused error) {
 	settings, err := consult(c, func(m *txn.Machine, _ time.Time) share.DeadLetterSettings {
 		return m.Shares.Settings(group).DeadLetters
 	})
@@ -118,19 +118,19 @@ func (c *Coordinator) composeLetters(group string, dead []share.DeadLetter, room
 		return nil, err
 	}
 	if settings.Topic == "" {
-		return []share.Letters{{Of: dead[:min(len(dead), share.MaxQueues)]}}, nil
+		return []share.DeadLetters{{Of: dead[:min(len(dead), share.MaxQueues)]}}, nil
 	}
 	writer := c.broker.AsUser(settings.User)
 	defer writer.Meter.Close()
 	o := composer{writer: &writer, group: group, copies: settings.Copy, originals: recordFinder{caller: &writer}, room: room, drafts: map[uint32]*draft{}}
 	o.topic, refused = writer.Topic(settings.Topic)
-	if refused = cmp.Or(writer.CheckTopic(api.RightWrite, settings.Topic), refused, c.node.RefusalOfRecords()); refused != nil {
+	if refused = cmp.Or(writer.CheckTopic(api.PermissionWrite, settings.Topic), refused, c.node.RefusalOfRecords()); refused != nil {
 		return nil, fmt.Errorf("write to %s: %w", settings.Topic, refused)
 	}
 	o.now = c.now()
 	for _, l := range dead {
 		refused = cmp.Or(refused, o.add(l))
-		if o.full || o.count == share.MaxQueues || c.now().Sub(o.now) > letterTime {
+		if o.full || o.count == share.MaxQueues || c.now().Sub(o.now) > deadLetterTime {
 			break
 		}
 	}
@@ -142,7 +142,7 @@ func (c *Coordinator) composeLetters(group string, dead []share.DeadLetter, room
 			refused = cmp.Or(refused, err)
 			continue
 		}
-		all = append(all, share.Letters{Of: d.of, Batch: &statelog.Batch{Partition: number, Body: b.Body, Checksum: b.Checksum}})
+		all = append(all, share.DeadLetters{Of: d.of, Batch: &statelog.Batch{Partition: number, Body: b.Body, Checksum: b.Checksum}})
 	}
 	return all, refused
 }
@@ -170,23 +170,23 @@ type draft struct {
 // add adds the letter for a dead offset. Its partition has the index of the record's, modulo the number of partitions.
 func (o *composer) add(l share.DeadLetter) error {
 	source := broker.Numbered(l.Partition)
-	if _, err := o.writer.Resolve(api.RightRead, &source); err != nil {
+	if _, err := o.writer.Resolve(api.PermissionRead, &source); err != nil {
 		return fmt.Errorf("read the dead record: %w", err)
 	}
 	topic, index, _ := o.writer.PartitionName(l.Partition)
 	if topic == o.topic.Name {
-		return fault.New(fault.InvalidSetting, "the record is from %s itself, so the group would get its dead letter: name another topic", topic)
+		return errcode.New(errcode.InvalidSetting, "the record is from %s itself, so the group would get its dead letter: name another topic", topic)
 	}
-	var letter batch.Record
+	var deadLetter batch.Record
 	var err error
 	if o.copies {
-		letter, err = o.originals.find(l.Partition, l.Offset)
+		deadLetter, err = o.originals.find(l.Partition, l.Offset)
 	}
 	if err == nil {
-		letter.Timestamp = 0
-		letter.Headers = slices.DeleteFunc(slices.Clone(letter.Headers), isReserved)
-		letter.Headers = append(letter.Headers, o.headers(l, topic, index)...)
-		err = o.write(l, int(index)%len(o.topic.Partitions), letter)
+		deadLetter.Timestamp = 0
+		deadLetter.Headers = slices.DeleteFunc(slices.Clone(deadLetter.Headers), isReserved)
+		deadLetter.Headers = append(deadLetter.Headers, o.headers(l, topic, index)...)
+		err = o.write(l, int(index)%len(o.topic.Partitions), deadLetter)
 	}
 	if err != nil {
 		return fmt.Errorf("offset %d in partition %d of %s: %w", l.Offset, index, topic, err)
@@ -209,21 +209,21 @@ func (o *composer) headers(l share.DeadLetter, topic string, index int32) (heade
 		{"topic", topic}, {"partition", strconv.Itoa(int(index))}, {"offset", strconv.FormatUint(l.Offset, 10)}, {"group", o.group},
 		{"delivery.count", strconv.Itoa(l.Deliveries)}, {"message", message},
 	} {
-		headers = append(headers, batch.RecordHeader{Key: []byte(letterHeader + h[0]), Value: []byte(h[1])})
+		headers = append(headers, batch.RecordHeader{Key: []byte(deadLetterHeader + h[0]), Value: []byte(h[1])})
 	}
 	return headers
 }
 
 // write adds a letter to the batch for a partition, unless it has to wait for the next entry.
-func (o *composer) write(l share.DeadLetter, index int, letter batch.Record) error {
-	maxBody, err := o.writer.CheckRecord(o.topic.Partition(index), &letter)
+func (o *composer) write(l share.DeadLetter, index int, deadLetter batch.Record) error {
+	maxBody, err := o.writer.CheckRecord(o.topic.Partition(index), &deadLetter)
 	if err != nil {
 		return err
 	}
-	records, number := []batch.Record{letter}, o.topic.Partitions[index]
+	records, number := []batch.Record{deadLetter}, o.topic.Partitions[index]
 	size := batch.Size(records, 0)
-	if size > share.MaxBatchBytes || len(letter.Headers) > batch.MaxHeaders {
-		return fault.New(fault.TooLarge, "a dead letter can have %d bytes and %d headers: set errors.deadletterqueue.copy.record.enable=false",
+	if size > share.MaxBatchBytes || len(deadLetter.Headers) > batch.MaxHeaders {
+		return errcode.New(errcode.TooLarge, "a dead letter can have %d bytes and %d headers: set errors.deadletterqueue.copy.record.enable=false",
 			share.MaxBatchBytes, batch.MaxHeaders)
 	}
 	d := cmp.Or(o.drafts[number], &draft{batch: batch.NewBuilder(nil)})

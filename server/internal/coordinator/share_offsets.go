@@ -10,7 +10,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/share"
 	"github.com/zue-log/zue/server/internal/txn"
@@ -50,12 +50,12 @@ type Queue struct {
 // Queues sets the progress of a group in these partitions. It needs the right describe on the group, and on each topic.
 func (c *Coordinator) Queues(caller *broker.Caller, group string, queues []Queue) error {
 	if err := c.runner.Load(c.limits.Stopping); err != nil {
-		return cmp.Or(caller.CheckGroup(api.RightDescribe, group), c.fault(err))
+		return cmp.Or(caller.CheckGroup(api.PermissionDescribe, group), c.fault(err))
 	}
 	for i := range queues {
-		_, queues[i].Err = caller.Resolve(api.RightDescribe, &queues[i].Partition)
+		_, queues[i].Err = caller.Resolve(api.PermissionDescribe, &queues[i].Partition)
 	}
-	return c.read(caller, api.RightDescribe, group, func(m *txn.Machine, _ time.Time) error {
+	return c.read(caller, api.PermissionDescribe, group, func(m *txn.Machine, _ time.Time) error {
 		c.measureQueues(m, group, queues)
 		return nil
 	})
@@ -89,7 +89,7 @@ func (c *Coordinator) AllQueues(caller *broker.Caller, group string) (queues []Q
 	}
 	queues, _, err = c.namedQueues(caller, group)
 	if err != nil {
-		return nil, cmp.Or(caller.CheckGroup(api.RightDescribe, group), c.fault(err)), nil
+		return nil, cmp.Or(caller.CheckGroup(api.PermissionDescribe, group), c.fault(err)), nil
 	}
 	refused = c.Queues(caller, group, queues)
 	return slices.DeleteFunc(queues, func(q Queue) bool { return !q.Exists }), refused, nil
@@ -105,10 +105,10 @@ func (c *Coordinator) namedQueues(caller *broker.Caller, group string) (queues [
 	for _, number := range numbers {
 		topic, index, _ := caller.PartitionName(number)
 		ref := broker.Named(topic, index)
-		switch found, err := caller.Resolve(api.RightDescribe, &ref); {
+		switch found, err := caller.Resolve(api.PermissionDescribe, &ref); {
 		case err == nil && found == number:
 			queues = append(queues, Queue{Partition: ref})
-		case topic != "" && errors.Is(err, fault.TopicForbidden):
+		case topic != "" && errors.Is(err, errcode.TopicForbidden):
 			hidden++
 		}
 	}
@@ -119,14 +119,14 @@ func (c *Coordinator) namedQueues(caller *broker.Caller, group string) (queues [
 // MoveQueues makes a share group without members and locks continue at other offsets, and creates it if necessary. It needs the right
 // read on the group and on each topic, and sets Err for a partition that it refuses. Each entry moves up to [share.MaxMoves] queues.
 func (c *Coordinator) MoveQueues(caller *broker.Caller, group string, offsets []Offset) error {
-	if err := cmp.Or(caller.CheckGroup(api.RightRead, group), c.resolve(caller, api.RightRead, offsets)); err != nil {
+	if err := cmp.Or(caller.CheckGroup(api.PermissionRead, group), c.resolve(caller, api.PermissionRead, offsets)); err != nil {
 		return err
 	}
 	var positions []share.Position
 	for i := range offsets {
 		o := &offsets[i]
 		if o.Err == nil && o.Next < 0 {
-			o.Err = fault.New(fault.InvalidRequest, "start offset %d: must not be negative", o.Next)
+			o.Err = errcode.New(errcode.InvalidRequest, "start offset %d: must not be negative", o.Next)
 		}
 		if o.Err == nil {
 			t, _ := caller.Topic(o.Partition.Topic())                     // it is empty if the topic was just deleted
@@ -136,7 +136,7 @@ func (c *Coordinator) MoveQueues(caller *broker.Caller, group string, offsets []
 	}
 	for more := true; more; more = len(positions) > 0 {
 		part := positions[:min(len(positions), share.MaxMoves(group))]
-		err := c.write(caller, api.RightRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+		err := c.write(caller, api.PermissionRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 			m.Shares.Expire(group, c.logStart) // the move would hide the jobs that have expired since the last search
 			return m.Shares.Move(now, group, caller.Meter.Owner(), part)
 		})
@@ -160,11 +160,11 @@ type RemovedTopic struct {
 // RemoveQueues deletes the queues of a share group without members and locks in some topics. It needs the right delete on the group, and
 // read on each topic.
 func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics []RemovedTopic) error {
-	if err := caller.CheckGroup(api.RightDelete, group); err != nil {
+	if err := caller.CheckGroup(api.PermissionDelete, group); err != nil {
 		return err
 	}
 	if group == "" {
-		return fault.InvalidGroup
+		return errcode.InvalidGroup
 	}
 	if err := c.runner.Load(c.limits.Stopping); err != nil {
 		return c.fault(err)
@@ -177,10 +177,10 @@ func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics [
 	for i := range topics {
 		r := &topics[i]
 		t, err := caller.Topic(r.Name)
-		if r.Err = cmp.Or(caller.CheckTopic(api.RightRead, r.Name), err); r.Err != nil {
+		if r.Err = cmp.Or(caller.CheckTopic(api.PermissionRead, r.Name), err); r.Err != nil {
 			continue
 		}
-		r.Err = fault.New(fault.UnknownTopic, "There is no offset information to delete.")
+		r.Err = errcode.New(errcode.UnknownTopic, "There is no offset information to delete.")
 		for _, number := range t.Partitions {
 			if _, found := slices.BinarySearch(queues, number); found {
 				r.ID, r.Err = caller.TopicID(t), nil
@@ -189,7 +189,7 @@ func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics [
 		}
 	}
 	for more := true; more; {
-		err := c.write(caller, api.RightDelete, group, func(m *txn.Machine, _ time.Time) (change statelog.Change, err error) {
+		err := c.write(caller, api.PermissionDelete, group, func(m *txn.Machine, _ time.Time) (change statelog.Change, err error) {
 			if d := m.Summary(group); d.Kind != groups.Share {
 				return change, d.NotFound(groups.Share)
 			}

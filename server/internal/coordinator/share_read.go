@@ -9,7 +9,7 @@ import (
 	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/share"
 	"github.com/zue-log/zue/storage/batch"
@@ -78,7 +78,7 @@ func (r *shareReader) add(framed []byte, b *batch.Framed, d *share.Delivery) ([]
 		r.full = true
 		return framed, nil
 	case len(body) > maxForwardedBytes && r.caller.Forwarded():
-		return framed, fault.New(fault.Overloaded, "the batch at offset %d has %d bytes, which cannot pass between nodes: ask the leader", b.Offset, len(body))
+		return framed, errcode.New(errcode.Overloaded, "the batch at offset %d has %d bytes, which cannot pass between nodes: ask the leader", b.Offset, len(body))
 	}
 	if err := r.caller.Meter.Take((1 + limit.GrowthFactor) * len(body)); err != nil {
 		return framed, err

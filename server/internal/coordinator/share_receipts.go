@@ -14,7 +14,7 @@ import (
 	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/share"
 	"github.com/zue-log/zue/server/internal/txn"
 	"github.com/zue-log/zue/storage/batch"
@@ -131,7 +131,7 @@ func (c *Coordinator) endsOf(topic string) (ends []catalog.Position) {
 }
 
 func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, err error) {
-	if err := cmp.Or(caller.CheckTopic(api.RightRead, r.Topic), c.enterShare(caller, r.Group)); err != nil {
+	if err := cmp.Or(caller.CheckTopic(api.PermissionRead, r.Topic), c.enterShare(caller, r.Group)); err != nil {
 		return got, err
 	}
 	t, err := caller.FindTopic(r.Topic)
@@ -140,10 +140,10 @@ func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, e
 	}
 	gone, err := consult(c, func(m *txn.Machine, _ time.Time) bool { return r.Existing && !m.Shares.Reads(r.Group, t.Partitions) })
 	if err != nil {
-		return got, c.broker.Fault(err)
+		return got, c.broker.Error(err)
 	}
 	if gone {
-		return got, fault.New(fault.UnknownGroup, "the share group was deleted, or has no position in topic %q, which may have been created again", r.Topic)
+		return got, errcode.New(errcode.UnknownGroup, "the share group was deleted, or has no position in topic %q, which may have been created again", r.Topic)
 	}
 	f := ShareFetch{
 		Group: r.Group, Holder: share.Holder{Name: rand.Text(), Receipts: true}, MaxRecords: r.MaxRecords, MaxBytes: maxShareBytes,
@@ -156,8 +156,8 @@ func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, e
 		f.Partitions = append(f.Partitions, SharePartition{Ref: t.Partition((first + i) % len(t.Partitions))})
 	}
 	err = c.ShareFetch(caller, &f)
-	if errors.Is(err, fault.UnknownGroup) && !f.Existing {
-		return got, fault.New(fault.InvalidGroup, "group %.250q is not a share group: delete it, or use another name", r.Group)
+	if errors.Is(err, errcode.UnknownGroup) && !f.Existing {
+		return got, errcode.New(errcode.InvalidGroup, "group %.250q is not a share group: delete it, or use another name", r.Group)
 	}
 	got = Received{Holder: f.Holder.Name, Lock: f.Settings.Lock, DeliveryLimit: f.Settings.DeliveryLimit, Backoff: f.Settings.Backoff.First}
 	for _, p := range f.Partitions {
@@ -224,15 +224,15 @@ func (a *Acknowledgement) check() error {
 	}
 	switch {
 	case len(a.Outcomes) == 0:
-		return fault.New(fault.InvalidAcknowledgement, "the request needs a receipt to accept, release, postpone, reject or renew")
+		return errcode.New(errcode.InvalidAcknowledgement, "the request needs a receipt to accept, release, postpone, reject or renew")
 	case len(a.Outcomes) > share.MaxQueues:
-		return fault.New(fault.TooLarge, "a request can have at most %d receipts", share.MaxQueues)
+		return errcode.New(errcode.TooLarge, "a request can have at most %d receipts", share.MaxQueues)
 	case len(seen) < len(a.Outcomes):
-		return fault.New(fault.InvalidAcknowledgement, "the request has a receipt twice")
+		return errcode.New(errcode.InvalidAcknowledgement, "the request has a receipt twice")
 	case a.appendBytes() > share.MaxBatchBytes:
-		return fault.New(fault.TooLarge, "the appends of an acknowledgement can have at most %d bytes in the log", share.MaxBatchBytes)
+		return errcode.New(errcode.TooLarge, "the appends of an acknowledgement can have at most %d bytes in the log", share.MaxBatchBytes)
 	case len(a.Appends) > 0 && !slices.ContainsFunc(a.Outcomes, func(o ReceiptOutcome) bool { return o.Outcome != share.Renew }):
-		return fault.New(fault.InvalidAcknowledgement, "appends need a receipt to accept, release, postpone or reject, so that they happen only once")
+		return errcode.New(errcode.InvalidAcknowledgement, "appends need a receipt to accept, release, postpone or reject, so that they happen only once")
 	}
 	return nil
 }
@@ -252,21 +252,21 @@ func (c *Coordinator) acknowledge(caller *broker.Caller, a Acknowledgement) (res
 	if err != nil {
 		return result, err
 	}
-	c.prepareLetters(r, share.MaxBatchBytes-a.appendBytes())
-	if len(r.Appends)+len(r.Letters) > 0 {
+	c.prepareDeadLetters(r, share.MaxBatchBytes-a.appendBytes())
+	if len(r.Appends)+len(r.DeadLetters) > 0 {
 		defer c.broker.KeepTopics()()
 	}
 	var refused error
 	err = c.runner.Write(c.limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
 		if slices.ContainsFunc(r.Appends, func(b *statelog.Batch) bool { return c.deleted(b.Partition) }) {
-			refused = fault.New(fault.UnknownTopic, "a topic of the appends was deleted")
+			refused = errcode.New(errcode.UnknownTopic, "a topic of the appends was deleted")
 			return change, nil
 		}
 		result.Lock = m.Shares.Settings(a.Group).Lock
 		return c.acknowledgeIn(m, now, r), nil
 	})
 	if err = cmp.Or(err, refused); err != nil {
-		return result, c.broker.Fault(fmt.Errorf("acknowledge: %w", err))
+		return result, c.broker.Error(fmt.Errorf("acknowledge: %w", err))
 	}
 	for i := range r.Acks {
 		if r.Acks[i].Err != nil {
@@ -286,8 +286,8 @@ func (c *Coordinator) checkAcknowledgement(caller *broker.Caller, a *Acknowledge
 		acks := share.Acks{Partition: o.Partition, Holder: o.Holder, List: []share.Ack{{First: o.Offset, End: o.Offset + 1, Outcome: o.Outcome}}}
 		acks.Delay = a.Delay
 		if c.deleted(o.Partition) {
-			acks.Err = fault.NotLocked
-		} else if _, err := caller.Resolve(api.RightRead, new(broker.Numbered(o.Partition))); err != nil {
+			acks.Err = errcode.NotLocked
+		} else if _, err := caller.Resolve(api.PermissionRead, new(broker.Numbered(o.Partition))); err != nil {
 			return nil, err
 		}
 		r.Acks = append(r.Acks, acks)

@@ -9,7 +9,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
@@ -47,7 +47,7 @@ func describeTransaction(caller *broker.Caller, d *txn.Description) api.Transact
 			t.Partitions[topic] = append(t.Partitions[topic], index)
 		}
 	}
-	if d.WithOffsets && caller.May(api.RightDescribe, wire.OffsetsTopic) {
+	if d.WithOffsets && caller.Allows(api.PermissionDescribe, wire.OffsetsTopic) {
 		t.Partitions[wire.OffsetsTopic] = []int32{0}
 	}
 	return t
@@ -55,16 +55,16 @@ func describeTransaction(caller *broker.Caller, d *txn.Description) api.Transact
 
 // abortTransaction starts a new producer with the id, like Kafka's forceTerminateTransaction.
 func (c *Coordinator) abortTransaction(caller *broker.Caller, t api.TransactionalID) (none api.None, err error) {
-	if err := caller.CheckTransactionalID(api.RightWrite, t.ID); err != nil {
+	if err := caller.CheckTransactionalID(api.PermissionWrite, t.ID); err != nil {
 		return none, err
 	}
 	switch d := c.DescribeTransactions(caller, []string{t.ID})[0]; {
-	case errors.Is(d.Err, fault.UnknownTransactionalID):
-		return none, fault.New(fault.UnknownTransactionalID, "transactional id %.250q does not exist", t.ID)
+	case errors.Is(d.Err, errcode.UnknownTransactionalID):
+		return none, errcode.New(errcode.UnknownTransactionalID, "transactional id %.250q does not exist", t.ID)
 	case d.Err != nil:
 		return none, d.Err
 	case d.State != txn.Ongoing:
-		return none, fault.New(fault.UnknownTransactionalID, "transactional id %.250q has no open transaction", t.ID)
+		return none, errcode.New(errcode.UnknownTransactionalID, "transactional id %.250q has no open transaction", t.ID)
 	}
 	const timeout = time.Millisecond // the new producer begins no transaction, and each server allows this timeout
 	_, err = c.InitTransactions(caller, txn.Request{ID: t.ID, Producer: txn.NoProducer}, timeout)

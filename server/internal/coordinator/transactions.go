@@ -11,7 +11,7 @@ import (
 	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/txn"
 	"github.com/zue-log/zue/storage/batch"
@@ -24,13 +24,13 @@ const loggedAge = time.Second
 
 // InitTransactions is [txn.Machine.Init]. The caller pays for the id.
 func (c *Coordinator) InitTransactions(caller *broker.Caller, r txn.Request, timeout time.Duration) (txn.Producer, error) {
-	switch err := caller.CheckTransactionalID(api.RightWrite, r.ID); {
+	switch err := caller.CheckTransactionalID(api.PermissionWrite, r.ID); {
 	case err != nil:
 		return txn.NoProducer, err
 	case !txn.ValidID(r.ID) || (r.Producer.ID == -1) != (r.Producer.Epoch == -1):
-		return txn.NoProducer, fault.InvalidRequest
+		return txn.NoProducer, errcode.InvalidRequest
 	case timeout <= 0 || timeout > c.options.MaxTransactionTimeout:
-		return txn.NoProducer, fault.InvalidTransactionTimeout
+		return txn.NoProducer, errcode.InvalidTransactionTimeout
 	}
 	var before txn.Description
 	next, err := c.end(caller, &r, txn.Aborted, func(m *txn.Machine, now time.Time) (statelog.Change, txn.Producer, error) {
@@ -45,7 +45,7 @@ func (c *Coordinator) InitTransactions(caller *broker.Caller, r txn.Request, tim
 
 // EndTransaction is [txn.Machine.End].
 func (c *Coordinator) EndTransaction(caller *broker.Caller, r txn.Request, outcome txn.State) (txn.Producer, error) {
-	if err := caller.CheckTransactionalID(api.RightWrite, r.ID); err != nil {
+	if err := caller.CheckTransactionalID(api.PermissionWrite, r.ID); err != nil {
 		return txn.NoProducer, err
 	}
 	return c.end(caller, &r, outcome, func(m *txn.Machine, now time.Time) (statelog.Change, txn.Producer, error) {
@@ -58,7 +58,7 @@ func (c *Coordinator) end(caller *broker.Caller, r *txn.Request, outcome txn.Sta
 	decide func(*txn.Machine, time.Time) (statelog.Change, txn.Producer, error)) (txn.Producer, error) {
 	var next txn.Producer
 	change := func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
-		full := errors.Is(c.node.Refusal(), core.ErrDiskFull) && !m.EndsWithoutRoom(r.ID, outcome)
+		full := errors.Is(c.node.Refusal(), core.ErrDiskFull) && !m.EndsWithoutFreeSpace(r.ID, outcome)
 		if d, _ := m.Transaction(now, r.ID); full && d.State == txn.Ongoing {
 			return change, core.ErrDiskFull
 		}
@@ -92,7 +92,7 @@ func (c *Coordinator) end(caller *broker.Caller, r *txn.Request, outcome txn.Sta
 // AddPartitions adds all partitions to a transaction, or none. It needs the right write on their topics. If some of them are the reason
 // for a refusal, refused has an error or nil for each, and err is nil.
 func (c *Coordinator) AddPartitions(caller *broker.Caller, r txn.Request, partitions []broker.PartitionRef) (refused []error, err error) {
-	if err := caller.CheckTransactionalID(api.RightWrite, r.ID); err != nil {
+	if err := caller.CheckTransactionalID(api.PermissionWrite, r.ID); err != nil {
 		return nil, err
 	}
 	if err := c.runner.Load(c.limits.Stopping); err != nil { // otherwise a name could still mean a deleted topic
@@ -100,7 +100,7 @@ func (c *Coordinator) AddPartitions(caller *broker.Caller, r txn.Request, partit
 	}
 	numbers, refused := make([]uint32, len(partitions)), make([]error, len(partitions))
 	for i := range partitions {
-		numbers[i], refused[i] = caller.ResolveOnLeader(api.RightWrite, &partitions[i])
+		numbers[i], refused[i] = caller.ResolveOnLeader(api.PermissionWrite, &partitions[i])
 		if concernsNode(refused[i]) {
 			return nil, c.fault(refused[i])
 		}
@@ -115,17 +115,17 @@ func (c *Coordinator) AddPartitions(caller *broker.Caller, r txn.Request, partit
 
 // AddGroup lets a transaction have offsets. It needs the right read on the group.
 func (c *Coordinator) AddGroup(caller *broker.Caller, r txn.Request, group string) error {
-	if err := caller.CheckTransactionalID(api.RightWrite, r.ID); err != nil {
+	if err := caller.CheckTransactionalID(api.PermissionWrite, r.ID); err != nil {
 		return err
 	}
-	return c.write(caller, api.RightRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+	return c.write(caller, api.PermissionRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 		return m.Add(now, r, nil, true)
 	})
 }
 
 // AddOffsets is like [Coordinator.Commit], but the offsets count only when the transaction commits.
 func (c *Coordinator) AddOffsets(caller *broker.Caller, r txn.Request, group string, sender groups.Sender, offsets []Offset) error {
-	if err := caller.CheckTransactionalID(api.RightWrite, r.ID); err != nil {
+	if err := caller.CheckTransactionalID(api.PermissionWrite, r.ID); err != nil {
 		return err
 	}
 	commit := &groups.CommitRequest{Sender: sender}
@@ -139,7 +139,7 @@ func (c *Coordinator) AddOffsets(caller *broker.Caller, r txn.Request, group str
 
 // Append is like [broker.Caller.Append] for independent batches, some of which belong to a transaction. It takes r.Producer from them.
 func (c *Coordinator) Append(caller *broker.Caller, r txn.Request, a *broker.Append) {
-	forbidden := caller.CheckTransactionalID(api.RightWrite, r.ID)
+	forbidden := caller.CheckTransactionalID(api.PermissionWrite, r.ID)
 	var batches []*broker.Batch
 	var partitions []uint32
 	var mixed error
@@ -150,12 +150,12 @@ func (c *Coordinator) Append(caller *broker.Caller, r txn.Request, a *broker.App
 		if cmp.Or(b.Err, b.Malformed, err) != nil || !h.Transactional() || h.ProducerID < 0 {
 			continue // the broker appends no such batch to a transaction
 		}
-		if _, b.Err = caller.ResolveOnLeader(api.RightWrite, &b.To); b.Err != nil {
+		if _, b.Err = caller.ResolveOnLeader(api.PermissionWrite, &b.To); b.Err != nil {
 			continue
 		}
 		sender := txn.Producer{ID: h.ProducerID, Epoch: h.ProducerEpoch}
 		if len(batches) > 0 && sender != r.Producer {
-			mixed = fault.WrongProducerID
+			mixed = errcode.WrongProducerID
 		}
 		r.Producer, batches, partitions = sender, append(batches, b), append(partitions, b.To.Number())
 	}
@@ -167,7 +167,7 @@ func (c *Coordinator) Append(caller *broker.Caller, r txn.Request, a *broker.App
 	for _, b := range batches {
 		b.Err = c.appendFault(refused)
 		if refused == nil && len(missing) > 0 && missing[0] == b.To.Number() {
-			b.Err, missing = fault.NotInTransaction, missing[1:]
+			b.Err, missing = errcode.NotInTransaction, missing[1:]
 		}
 	}
 	c.broker.AppendTransactional(caller, a)
@@ -203,10 +203,10 @@ func (c *Coordinator) admit(r txn.Request, partitions []uint32) (missing []uint3
 
 // appendFault turns an error of the machine or the runner into a fault of appends.
 func (c *Coordinator) appendFault(err error) error {
-	if _, refused := err.(fault.Kind); refused {
+	if _, refused := err.(errcode.Kind); refused {
 		return err
 	}
-	return c.broker.Fault(err)
+	return c.broker.Error(err)
 }
 
 // Transaction describes a transactional id, unless Err is set.
@@ -222,16 +222,16 @@ func (c *Coordinator) DescribeTransactions(caller *broker.Caller, ids []string) 
 		for i, id := range ids {
 			var exists bool
 			if all[i].Description, exists = m.Transaction(now, id); !exists {
-				all[i].Err = fault.UnknownTransactionalID
+				all[i].Err = errcode.UnknownTransactionalID
 			}
 		}
 		return nil
 	}))
 	for i, id := range ids {
 		if id == "" {
-			all[i].Err = fault.InvalidRequest
+			all[i].Err = errcode.InvalidRequest
 		}
-		if err := cmp.Or(caller.CheckTransactionalID(api.RightDescribe, id), failed, all[i].Err); err != nil {
+		if err := cmp.Or(caller.CheckTransactionalID(api.PermissionDescribe, id), failed, all[i].Err); err != nil {
 			all[i] = Transaction{txn.Description{ID: id}, err}
 		}
 	}
@@ -254,10 +254,10 @@ func (c *Coordinator) ListTransactions(caller *broker.Caller, matches func(*txn.
 		return nil
 	})
 	if err != nil {
-		return nil, fault.New(fault.NotCoordinator, "%v", err)
+		return nil, errcode.New(errcode.NotCoordinator, "%v", err)
 	}
 	all = slices.DeleteFunc(all, func(d txn.Description) bool {
-		return !caller.MayUseTransactionalID(api.RightDescribe, d.ID) || !matches(&d)
+		return !caller.MayUseTransactionalID(api.PermissionDescribe, d.ID) || !matches(&d)
 	})
 	slices.SortFunc(all, func(a, b txn.Description) int { return cmp.Compare(a.ID, b.ID) })
 	return all, nil

@@ -6,7 +6,7 @@ import (
 
 	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/server/internal/assignor"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 const (
@@ -16,7 +16,7 @@ const (
 	maxHeld = 250_000
 )
 
-var errNoMemory = fault.New(fault.GroupFull, "the memory for the members of groups is used up: remove members, or raise --max-memory")
+var errNoMemory = errcode.New(errcode.GroupFull, "the memory for the members of groups is used up: remove members, or raise --max-memory")
 
 // consumer is a member of a consumer group. In a mixed group, its client may use the classic protocol.
 type consumer struct {

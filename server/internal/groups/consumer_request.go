@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/server/internal/assignor"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // maxTopicNames bounds the bytes of the names in a subscription, with 2 more for each.
@@ -52,16 +52,16 @@ func (r *ConsumerRequest) Check(group string) error {
 		switch {
 		case id.value == nil:
 		case strings.TrimSpace(*id.value) == "":
-			return fault.New(fault.InvalidRequest, "%s can't be empty.", id.name)
+			return errcode.New(errcode.InvalidRequest, "%s can't be empty.", id.name)
 		case !validName(*id.value):
-			return fault.New(fault.InvalidRequest, "%s can have at most %d bytes of UTF-8.", id.name, maxName)
+			return errcode.New(errcode.InvalidRequest, "%s can have at most %d bytes of UTF-8.", id.name, maxName)
 		}
 	}
 	if problem := r.problem(); problem != "" {
-		return fault.New(fault.InvalidRequest, "%s", problem)
+		return errcode.New(errcode.InvalidRequest, "%s", problem)
 	}
 	if r.Assignor != nil && assignors[*r.Assignor] == nil {
-		return fault.New(fault.UnknownAssignor, "ServerAssignor %s is not supported. Supported assignors: uniform, range.", *r.Assignor)
+		return errcode.New(errcode.UnknownAssignor, "ServerAssignor %s is not supported. Supported assignors: uniform, range.", *r.Assignor)
 	}
 	return nil
 }

@@ -8,7 +8,7 @@ import (
 
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/assignor"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // This file and its neighbours with "consumer" in their names have the consumer protocol (KIP-848). docs/internals/consumer-protocol.md has the design.
@@ -155,15 +155,15 @@ func (m *Machine) findConsumer(name string, r *ConsumerRequest) (*consumer, erro
 	c := g.consumer(r.Member)
 	if r.Instance != nil {
 		if c = g.staticConsumer(*r.Instance); c != nil && c.id != r.Member {
-			return nil, fault.New(fault.InstanceFenced, "member %s has replaced member %s as instance %s", c.id, r.Member, *r.Instance)
+			return nil, errcode.New(errcode.InstanceFenced, "member %s has replaced member %s as instance %s", c.id, r.Member, *r.Instance)
 		}
 	}
 	if c == nil || c.classic != r.classic {
-		return nil, fault.New(fault.UnknownMember, "group %s has no member %s: it must give up its partitions, and join again", name, r.Member)
+		return nil, errcode.New(errcode.UnknownMember, "group %s has no member %s: it must give up its partitions, and join again", name, r.Member)
 	}
-	missedAnswer := r.Epoch >= c.previous && r.Epoch < c.epoch && c.lacks(r.Owned) == 0
-	if r.Epoch > JoinEpoch && !c.hasEpoch(r.Epoch) && !missedAnswer {
-		return nil, fault.New(fault.MemberFenced, "the member has epoch %d, not %d: it must give up its partitions, and join again", c.epoch, r.Epoch)
+	missedResponse := r.Epoch >= c.previous && r.Epoch < c.epoch && c.lacks(r.Owned) == 0
+	if r.Epoch > JoinEpoch && !c.hasEpoch(r.Epoch) && !missedResponse {
+		return nil, errcode.New(errcode.MemberFenced, "the member has epoch %d, not %d: it must give up its partitions, and join again", c.epoch, r.Epoch)
 	}
 	return c, nil
 }
@@ -194,7 +194,7 @@ func (g *group) joinConsumer(r *ConsumerRequest) error {
 	instance := valueOr(r.Instance, "")
 	c, static := g.consumer(r.Member), g.staticConsumer(instance)
 	if static != nil && static != c && !static.yieldsTo(r) {
-		return fault.New(fault.InstanceInUse, "member %s still is instance %s: it must leave first, or its session must end", static.id, instance)
+		return errcode.New(errcode.InstanceInUse, "member %s still is instance %s: it must leave first, or its session must end", static.id, instance)
 	}
 	if c != nil && c.instance != instance {
 		g.removeConsumer(c)
@@ -204,7 +204,7 @@ func (g *group) joinConsumer(r *ConsumerRequest) error {
 		return c.rejoin(r)
 	}
 	if g.consumers != nil && len(g.consumers.members) >= maxMembers {
-		return fault.New(fault.GroupFull, "a group can have %d members", maxMembers)
+		return errcode.New(errcode.GroupFull, "a group can have %d members", maxMembers)
 	}
 	return g.addConsumer(r)
 }
@@ -364,14 +364,14 @@ func nonEmpty(s string) *string {
 func (g *group) checkCommit(r *CommitRequest) error {
 	c := g.consumer(r.ID)
 	if c == nil {
-		return fault.UnknownMember
+		return errcode.UnknownMember
 	}
 	if c.hasEpoch(r.Generation) {
 		return nil
 	}
-	stale := fault.StaleEpoch
+	stale := errcode.StaleEpoch
 	if c.classic != nil {
-		stale = fault.IllegalGeneration
+		stale = errcode.IllegalGeneration
 	}
 	if r.Generation > c.epoch {
 		return stale
@@ -393,10 +393,10 @@ func (m *Machine) CheckFetch(group string, s *Sender) error {
 	}
 	c := m.groups[group].consumer(s.ID)
 	if c == nil {
-		return fault.UnknownMember
+		return errcode.UnknownMember
 	}
 	if !c.hasEpoch(s.Generation) {
-		return fault.StaleEpoch
+		return errcode.StaleEpoch
 	}
 	return nil
 }

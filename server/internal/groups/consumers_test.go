@@ -13,7 +13,7 @@ import (
 
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/assignor"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -54,7 +54,7 @@ func (s *scene) commit(c statelog.Change, err error) error {
 		require.NoError(s.t, s.Apply(&r))
 		s.log = append(s.log, r)
 	}
-	for _, answer := range c.Answers {
+	for _, answer := range c.Responses {
 		answer(nil)
 	}
 	return err
@@ -186,7 +186,7 @@ func TestNewLeaderWritesNothing(t *testing.T) {
 	described, written, memory := s.Describe("g"), len(s.log), s.config.Members.Taken()
 	s.failOver()
 	require.NoError(t, s.CheckFetch("g", &Sender{ID: "a", Generation: a.Epoch}))
-	require.ErrorIs(t, s.CheckFetch("g", &Sender{ID: "b", Generation: b.Epoch + 1}), fault.StaleEpoch)
+	require.ErrorIs(t, s.CheckFetch("g", &Sender{ID: "b", Generation: b.Epoch + 1}), errcode.StaleEpoch)
 	require.Equal(t, want, []string{a.beat(), b.beat(), idle.beat()})
 	require.Equal(t, described.Epoch, s.Summary("g").Epoch)
 	require.Len(t, s.log, written)
@@ -205,7 +205,7 @@ func TestTimeoutsOfConsumers(t *testing.T) {
 	require.Equal(t, []string{"", "t[0]"}, []string{b.beat(), a.beat()})
 	s.wait(time.Second)
 	_, err := a.send()
-	require.ErrorIs(t, err, fault.UnknownMember)
+	require.ErrorIs(t, err, errcode.UnknownMember)
 	require.Equal(t, "t[0 1]", b.beat())
 
 	require.NoError(t, s.commit(s.Configure("g", Author{}, []SettingChange{{sessionTimeout.name, new("6000")}}, false)))
@@ -278,7 +278,7 @@ func TestStaticConsumerRestartsDuringFailover(t *testing.T) {
 	s.failOver()
 	old.Epoch = epoch
 	_, err := old.send()
-	require.ErrorIs(t, err, fault.MemberFenced)
+	require.ErrorIs(t, err, errcode.MemberFenced)
 	next := s.reader("z", static)
 	require.Equal(t, want, []string{next.beat(), other.beat()})
 	s.failOver()
@@ -347,14 +347,14 @@ func TestConsumersPayForPartitions(t *testing.T) {
 		func(r *ConsumerRequest) { r.Topics = slices.Repeat([]string{strings.Repeat("x", 10_000)}, 10) },
 	} {
 		_, err := s.reader("greedy", change, func(r *ConsumerRequest) { r.Owner = "other" }).send()
-		require.ErrorIs(t, err, fault.GroupFull)
+		require.ErrorIs(t, err, errcode.GroupFull)
 		settle(a)
 		require.Equal(t, memory, s.config.Members.Taken())
 	}
 
 	s.setTopic("t", 1000)
 	_, err := a.send()
-	require.ErrorIs(t, err, fault.GroupFull)
+	require.ErrorIs(t, err, errcode.GroupFull)
 	require.Len(t, s.Describe("g").Members[0].Consumer.Assigned, 100, "its client may still read them")
 	s.wait(ownSettings{}.duration(sessionTimeout))
 	require.Zero(t, s.config.Members.Taken())

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 const (
@@ -238,7 +238,7 @@ func (g *group) dropUnsynced() {
 
 // await lets a member wait for the next generation.
 func (g *group) await(m *member, answer func(JoinResponse, error)) {
-	m.endJoin(fault.Rebalancing) // an earlier request of the same member
+	m.endJoin(errcode.Rebalancing) // an earlier request of the same member
 	m.joined = answer
 	g.joined++
 	g.regroup()
@@ -260,7 +260,7 @@ func (g *group) regroup() {
 		}
 		g.state, g.deadline = Joining, g.after(g.patience())
 		for _, m := range g.sorted() {
-			m.endSync(fault.Rebalancing)
+			m.endSync(errcode.Rebalancing)
 		}
 		g.joinedAll()
 	}
@@ -331,19 +331,19 @@ func (g *group) sync(m *member, r *SyncRequest, answer func(SyncResponse, error)
 	differs := func(claimed *string, actual string) bool { return claimed != nil && actual != "" && *claimed != actual }
 	switch {
 	case differs(r.Type, g.protocolType) || differs(r.Protocol, g.protocol):
-		return fault.InconsistentProtocol
+		return errcode.InconsistentProtocol
 	case g.state == Joining:
-		return fault.Rebalancing
+		return errcode.Rebalancing
 	case g.state == Syncing && m.id == g.leader:
 		if !g.assign(m.Owner, r.Assignments) {
-			return fault.GroupFull
+			return errcode.GroupFull
 		}
 		g.state = Stable
 		for _, o := range g.sorted() {
 			o.endSync(nil)
 		}
 	}
-	m.endSync(fault.Rebalancing) // an earlier request of the same member
+	m.endSync(errcode.Rebalancing) // an earlier request of the same member
 	m.synced, m.unsynced = answer, false
 	if g.state == Stable {
 		m.endSync(nil)

@@ -20,7 +20,7 @@ import (
 
 	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/replication/statelog"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/share"
 	"github.com/zue-log/zue/storage/batch"
@@ -152,9 +152,9 @@ type Description struct {
 // NotFound returns the fault for a group that does not exist, or is not of the wanted kind. Kafka's tools print its text.
 func (d *Description) NotFound(wanted Kind) error {
 	if d.State == Dead {
-		return fault.New(fault.UnknownGroup, "Group %s not found.", d.Name)
+		return errcode.New(errcode.UnknownGroup, "Group %s not found.", d.Name)
 	}
-	return fault.New(fault.UnknownGroup, "Group %s is not a %s group.", d.Name, wanted)
+	return errcode.New(errcode.UnknownGroup, "Group %s is not a %s group.", d.Name, wanted)
 }
 
 // Config configures a [Machine].
@@ -264,10 +264,10 @@ func (m *Machine) Close() {
 	m.Shares.Close()
 	for _, name := range slices.Sorted(maps.Keys(m.groups)) {
 		for _, member := range m.groups[name].sorted() {
-			member.end(fault.NotCoordinator)
+			member.end(errcode.NotCoordinator)
 		}
 	}
-	for _, answer := range m.takeChange().Answers {
+	for _, answer := range m.takeChange().Responses {
 		answer(nil)
 	}
 }
@@ -283,10 +283,10 @@ func (m *Machine) Join(now time.Time, name string, r JoinRequest, answer func(Jo
 	m.now = now
 	err := r.check(name)
 	if err == nil && m.Shares.Has(name) {
-		err = fault.InconsistentProtocol
+		err = errcode.InconsistentProtocol
 	}
 	if err == nil && r.Member != "" && m.groups[name] == nil {
-		err = fault.UnknownMember
+		err = errcode.UnknownMember
 	}
 	if err == nil {
 		r.Protocols = distinct(r.Protocols)
@@ -300,22 +300,22 @@ func (m *Machine) Join(now time.Time, name string, r JoinRequest, answer func(Jo
 
 // reply adds the answer to a join or a sync to the change.
 func reply[T any](m *Machine, answer func(T, error), a T, err error) {
-	m.change.Answers = append(m.change.Answers, func(failed error) { answer(a, cmp.Or(failed, err)) })
+	m.change.Responses = append(m.change.Responses, func(failed error) { answer(a, cmp.Or(failed, err)) })
 }
 
 // check refuses a request that no group accepts. The bounds ensure that each string fits into an answer.
 func (r *JoinRequest) check(group string) error {
 	switch {
 	case group == "" || !validName(group):
-		return fault.InvalidGroup
+		return errcode.InvalidGroup
 	case r.Session < minSession || r.Session > maxSession:
-		return fault.InvalidSession
+		return errcode.InvalidSession
 	case len(r.Protocols) > maxProtocols || len(r.Type) > maxName:
-		return fault.InconsistentProtocol
+		return errcode.InconsistentProtocol
 	case slices.ContainsFunc(r.Protocols, func(p Protocol) bool { return len(p.Name) > maxName }):
-		return fault.InconsistentProtocol
+		return errcode.InconsistentProtocol
 	case r.Instance != nil && len(*r.Instance) > maxName || len(r.ClientID) > maxName:
-		return fault.InvalidRequest
+		return errcode.InvalidRequest
 	}
 	return nil
 }
@@ -357,14 +357,14 @@ func (m *Machine) Sync(now time.Time, name string, r SyncRequest, answer func(Sy
 func (m *Machine) find(name string, s Sender) (*member, error) {
 	switch {
 	case name == "":
-		return nil, fault.InvalidGroup
+		return nil, errcode.InvalidGroup
 	case m.groups[name] == nil:
-		return nil, fault.UnknownMember
+		return nil, errcode.UnknownMember
 	}
 	return m.groups[name].find(s)
 }
 
-// Heartbeat keeps a member in its group. fault.Rebalancing tells it to join again.
+// Heartbeat keeps a member in its group. errcode.Rebalancing tells it to join again.
 func (m *Machine) Heartbeat(now time.Time, name string, s Sender) error {
 	if m.HasConsumers(name) {
 		m.now = now
@@ -373,7 +373,7 @@ func (m *Machine) Heartbeat(now time.Time, name string, s Sender) error {
 	return m.hear(now, name, s, Joining)
 }
 
-// hear restarts the session of a member. The error is fault.Rebalancing if the group is in the state busy.
+// hear restarts the session of a member. The error is errcode.Rebalancing if the group is in the state busy.
 func (m *Machine) hear(now time.Time, name string, s Sender, busy State) error {
 	m.now = now
 	member, err := m.find(name, s)
@@ -382,7 +382,7 @@ func (m *Machine) hear(now time.Time, name string, s Sender, busy State) error {
 	}
 	member.alive()
 	if member.group.state == busy {
-		return fault.Rebalancing
+		return errcode.Rebalancing
 	}
 	return nil
 }
@@ -392,9 +392,9 @@ func (m *Machine) Leave(now time.Time, name string, members []Sender) (c statelo
 	m.now = now
 	switch {
 	case name == "":
-		return c, nil, fault.InvalidGroup
+		return c, nil, errcode.InvalidGroup
 	case m.groups[name] == nil:
-		return c, slices.Repeat([]error{fault.UnknownMember}, len(members)), nil
+		return c, slices.Repeat([]error{errcode.UnknownMember}, len(members)), nil
 	}
 	m.update(name, func(g *group) {
 		if g.consumers != nil {

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/replication/statelog"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // client is a member that does what Kafka's clients do.
@@ -42,9 +42,9 @@ func (m *client) run(ctx context.Context) {
 		j, err := m.c.Join(ctx, &m.request)
 		m.request.Member = j.Member
 		if err != nil {
-			if err == fault.UnknownMember {
+			if err == errcode.UnknownMember {
 				m.request.Member = ""
-			} else if err != fault.MemberIDRequired && err != fault.Rebalancing {
+			} else if err != errcode.MemberIDRequired && err != errcode.Rebalancing {
 				m.failed = err
 				return
 			}
@@ -151,7 +151,7 @@ func TestStaticMember(t *testing.T) {
 		time.Sleep(20 * time.Second)
 		synctest.Wait()
 		require.Equal(t, before, states(again, b))
-		require.Equal(t, fault.InstanceFenced, c.Heartbeat(a.request.Member, "one", a.generation))
+		require.Equal(t, errcode.InstanceFenced, c.Heartbeat(a.request.Member, "one", a.generation))
 		stopA()
 		stopB()
 	})
@@ -166,9 +166,9 @@ func TestMayCommit(t *testing.T) {
 		time.Sleep(time.Second)
 		synctest.Wait()
 		require.NoError(t, c.Commit(a.request.Member, "", 1))
-		require.Equal(t, fault.IllegalGeneration, c.Commit(a.request.Member, "", 0))
-		require.Equal(t, fault.UnknownMember, c.Commit("b", "", 1))
-		require.Equal(t, fault.UnknownMember, c.Commit("", "", -1))
+		require.Equal(t, errcode.IllegalGeneration, c.Commit(a.request.Member, "", 0))
+		require.Equal(t, errcode.UnknownMember, c.Commit("b", "", 1))
+		require.Equal(t, errcode.UnknownMember, c.Commit("", "", -1))
 		d := c.Describe()
 		require.Equal(t, Stable, d.State)
 		require.Len(t, d.Members, 1)
@@ -194,7 +194,7 @@ func TestProtocols(t *testing.T) {
 		other := newClient(c, "other")
 		other.request.Protocols = []Protocol{{Name: "x"}}
 		_, err := c.Join(t.Context(), &other.request)
-		require.Equal(t, fault.InconsistentProtocol, err)
+		require.Equal(t, errcode.InconsistentProtocol, err)
 		stopA()
 		stopB()
 	})
@@ -216,13 +216,13 @@ func TestBusyStaticMember(t *testing.T) {
 		_, err = c.Sync(t.Context(), "g", j.Member, "s", j.Generation, all)
 		require.NoError(t, err)
 		other, err := c.Join(t.Context(), request("", ""))
-		require.Equal(t, fault.MemberIDRequired, err)
+		require.Equal(t, errcode.MemberIDRequired, err)
 		go func() { _, _ = c.Join(t.Context(), request("", other.Member)) }()
 		synctest.Wait()
 		require.NoError(t, c.Leave(other.Member, ""))
 		for range 7 {
 			time.Sleep(10 * time.Second)
-			require.Equal(t, fault.Rebalancing, c.Heartbeat(j.Member, "s", j.Generation))
+			require.Equal(t, errcode.Rebalancing, c.Heartbeat(j.Member, "s", j.Generation))
 		}
 		j, err = c.Join(t.Context(), request("s", j.Member))
 		require.NoError(t, err)
@@ -303,9 +303,9 @@ func TestRestore(t *testing.T) {
 		restarted, err := c.Join(t.Context(), request("s", ""))
 		require.NoError(t, err)
 		require.NoError(t, c.next().Heartbeat(restarted.Member, "s", j.Generation))
-		require.Equal(t, fault.UnknownMember, next.Heartbeat(restarted.Member, "s", j.Generation), "its new id was not stored in time")
+		require.Equal(t, errcode.UnknownMember, next.Heartbeat(restarted.Member, "s", j.Generation), "its new id was not stored in time")
 		require.NoError(t, next.Commit(j.Member, "s", j.Generation))
-		require.Equal(t, fault.InstanceFenced, next.Heartbeat(restarted.Member, "s", j.Generation))
+		require.Equal(t, errcode.InstanceFenced, next.Heartbeat(restarted.Member, "s", j.Generation))
 
 		silent := c.next()
 		j, err = c.Join(t.Context(), request("other", ""))
@@ -357,12 +357,12 @@ func TestCommitsAfterFailover(t *testing.T) {
 		a := newClient(nil, "a")
 		next := failOverInRebalance(t, a)
 		id := a.request.Member
-		assert.Equal(t, fault.Rebalancing, next.Commit(id, "", 2), "after this error, clients keep their ids")
+		assert.Equal(t, errcode.Rebalancing, next.Commit(id, "", 2), "after this error, clients keep their ids")
 		require.NoError(t, next.Commit(id, "", 1))
 		defer a.start(t)()
 		time.Sleep(time.Minute)
 		require.Equal(t, "0 of 1, 2", a.state())
-		require.Equal(t, fault.IllegalGeneration, next.Commit(id, "", 2))
+		require.Equal(t, errcode.IllegalGeneration, next.Commit(id, "", 2))
 	})
 }
 
@@ -388,7 +388,7 @@ func TestClose(t *testing.T) {
 			c.machine.Close()
 		})
 		j, err := c.Join(t.Context(), request("s", ""))
-		require.Equal(t, fault.NotCoordinator, err)
+		require.Equal(t, errcode.NotCoordinator, err)
 		require.Equal(t, c.Describe().Members[0].ID, j.Member)
 	})
 }

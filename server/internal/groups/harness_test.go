@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/replication/statelog"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
@@ -61,7 +61,7 @@ func (c *coordinator) write(decide func(*Machine, time.Time) statelog.Change) {
 		require.NoError(c.t, c.machine.Apply(&r))
 		c.log.Put(r.Key, r.Value, r.Headers...)
 	}
-	for _, answer := range change.Answers {
+	for _, answer := range change.Responses {
 		answer(nil)
 	}
 }
@@ -111,7 +111,7 @@ func await[T any](ctx context.Context, c *coordinator, start func(*Machine, time
 	case err := <-done:
 		return answer, err
 	case <-ctx.Done():
-		return none, fault.NotCoordinator
+		return none, errcode.NotCoordinator
 	}
 }
 

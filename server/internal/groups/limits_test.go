@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/replication/statelog"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -21,12 +21,12 @@ func TestUnconfirmedIDs(t *testing.T) {
 		c := newCoordinator(t)
 		honest := request("", "")
 		j, err := c.Join(t.Context(), honest)
-		require.Equal(t, fault.MemberIDRequired, err)
+		require.Equal(t, errcode.MemberIDRequired, err)
 		for i := range 3000 {
 			r := request("", "")
 			r.Group, r.ClientID, r.Owner, r.Session = fmt.Sprint("flood", i), strings.Repeat("c", maxName), "flooder", time.Minute
 			_, err := c.Join(t.Context(), r)
-			require.Equal(t, fault.MemberIDRequired, err)
+			require.Equal(t, errcode.MemberIDRequired, err)
 		}
 		require.Len(t, c.List(), 1+maxUnconfirmed+maxIdle)
 		require.Less(t, c.members.Taken(), int64(2<<20))
@@ -53,7 +53,7 @@ func TestMemberQuota(t *testing.T) {
 		j, err := join(c, "large", "a", 300_000)
 		require.NoError(t, err)
 		_, err = c.Sync(t.Context(), "large", j.Member, "i", j.Generation, map[string][]byte{j.Member: make([]byte, 100_000)})
-		require.Equal(t, fault.GroupFull, err)
+		require.Equal(t, errcode.GroupFull, err)
 		_, err = c.Sync(t.Context(), "large", j.Member, "i", j.Generation, map[string][]byte{j.Member: make([]byte, 80_000)})
 		require.NoError(t, err)
 		synctest.Wait()
@@ -61,7 +61,7 @@ func TestMemberQuota(t *testing.T) {
 		require.Equal(t, c.members.Taken(), next.members.Taken())
 		for _, c := range []*coordinator{c, next} {
 			_, err = join(c, "second", "a", 50_000)
-			require.Equal(t, fault.GroupFull, err)
+			require.Equal(t, errcode.GroupFull, err)
 			_, err = join(c, "large", "a", 300_000)
 			require.NoError(t, err, "a member that replaces another one needs no more memory")
 			_, err = join(c, "second", "b", 50_000)
@@ -89,7 +89,7 @@ func TestStringsSurviveASave(t *testing.T) {
 		require.NoError(t, c.next().Heartbeat(j.Member, "", j.Generation))
 
 		_, err = c.Join(t.Context(), request(strings.Repeat("i", maxName+1), ""))
-		require.Equal(t, fault.InvalidRequest, err)
+		require.Equal(t, errcode.InvalidRequest, err)
 	})
 }
 

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 const (
@@ -62,7 +62,7 @@ func (m *member) endJoin(err error) {
 	g := m.group
 	if m.joined != nil {
 		a := g.answer(m)
-		if errors.Is(err, fault.UnknownMember) {
+		if errors.Is(err, errcode.UnknownMember) {
 			a.Member = "" // it must start again
 		}
 		reply(g.machine, m.joined, a, err)
@@ -109,13 +109,13 @@ func (g *group) find(s Sender) (*member, error) {
 	switch m, static := g.members[s.ID], g.instance(s.Instance); {
 	// The id of a restored member may be out of date. A client that is fenced gives up, but an unknown one joins again.
 	case static != nil && static != m && !static.restored:
-		return nil, fault.InstanceFenced
+		return nil, errcode.InstanceFenced
 	case m == nil || s.Instance != nil && static != m:
-		return nil, fault.UnknownMember
+		return nil, errcode.UnknownMember
 	case s.Generation > g.generation && m.restored && g.state == Joining: // the last machine has not saved that generation
-		return nil, fault.Rebalancing
+		return nil, errcode.Rebalancing
 	case s.Generation != g.generation:
-		return nil, fault.IllegalGeneration
+		return nil, errcode.IllegalGeneration
 	default:
 		m.restored = false
 		return m, nil
@@ -128,7 +128,7 @@ func (g *group) join(r *JoinRequest, answer func(JoinResponse, error)) error {
 	case g.consumers != nil:
 		return errInterrupted
 	case !g.supports(r):
-		return fault.InconsistentProtocol
+		return errcode.InconsistentProtocol
 	}
 	confirms := g.expected[r.Member] != nil && r.Instance == nil
 	isNew := r.Member == "" || confirms
@@ -154,7 +154,7 @@ func (g *group) join(r *JoinRequest, answer func(JoinResponse, error)) error {
 	}
 	r.Instance, r.ClientID, r.ClientHost = m.Instance, m.ClientID, m.ClientHost // the member keeps them
 	if !g.pay(&m.paid, r.Owner, g.memory(m.id, r.Type, &r.Profile)) {
-		return fault.GroupFull
+		return errcode.GroupFull
 	}
 	g.countProtocols(m.Protocols, -1)
 	m.Profile = r.Profile
@@ -170,14 +170,14 @@ func (g *group) joinNew(r *JoinRequest, answer func(JoinResponse, error)) error 
 	case g.instance(r.Instance) != nil:
 		return g.replace(r, id, answer)
 	case len(g.members)+len(g.expected) >= maxMembers:
-		return fault.GroupFull
+		return errcode.GroupFull
 	case !r.Confirm || r.Instance != nil:
 		return g.add(r, id, answer)
 	case !g.expect(id, r.Owner, r.Session):
-		return fault.GroupFull
+		return errcode.GroupFull
 	}
 	r.Member = id
-	return fault.MemberIDRequired
+	return errcode.MemberIDRequired
 }
 
 // add adds a new member, which waits for the next generation. The first member leads.
@@ -185,7 +185,7 @@ func (g *group) add(r *JoinRequest, id string, answer func(JoinResponse, error))
 	m := &member{id: id, Profile: r.Profile, fresh: true, anonymous: r.Member == "" && r.Instance == nil}
 	if !g.pay(&m.paid, r.Owner, g.memory(id, r.Type, &r.Profile)) {
 		g.joinedAll() // the others may have waited only for this member
-		return fault.GroupFull
+		return errcode.GroupFull
 	}
 	if len(g.members) == 0 {
 		g.protocolType, g.leader = r.Type, id
@@ -205,9 +205,9 @@ func (g *group) add(r *JoinRequest, id string, answer func(JoinResponse, error))
 func (g *group) replace(r *JoinRequest, id string, answer func(JoinResponse, error)) error {
 	old, leader := g.instance(r.Instance), g.leader
 	if !g.pay(&old.paid, r.Owner, g.memory(id, r.Type, &r.Profile)) {
-		return fault.GroupFull
+		return errcode.GroupFull
 	}
-	g.delete(old, fault.InstanceFenced)
+	g.delete(old, errcode.InstanceFenced)
 	m := &member{id: id, Profile: r.Profile, assignment: old.assignment, paid: old.paid, unsynced: old.unsynced}
 	g.insert(m)
 	if leader == old.id {
@@ -251,7 +251,7 @@ func (g *group) delete(m *member, err error) {
 
 // drop removes a member. The caller must regroup.
 func (g *group) drop(m *member) {
-	g.delete(m, fault.UnknownMember)
+	g.delete(m, errcode.UnknownMember)
 	g.refund(&m.paid)
 	if m.admitted && len(g.members) < smallGroup {
 		g.saved = "" // otherwise the next machine would wait for the member

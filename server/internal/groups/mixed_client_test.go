@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // classicTimeout is the session timeout and the rebalance timeout of a classicClient.
@@ -56,13 +56,13 @@ func (c *classicClient) sender() Sender { return Sender{c.Member, c.Instance, c.
 // succeeded handles the error of a response, after which the client joins again.
 func (c *classicClient) succeeded(err error) bool {
 	if c.losesResponse() {
-		err = fault.NotCoordinator
+		err = errcode.NotCoordinator
 	}
 	c.err, c.next = err, c.join
-	if errors.Is(err, fault.UnknownMember) {
+	if errors.Is(err, errcode.UnknownMember) {
 		c.Member = ""
 	}
-	if errors.Is(err, fault.UnknownMember) || errors.Is(err, fault.IllegalGeneration) {
+	if errors.Is(err, errcode.UnknownMember) || errors.Is(err, errcode.IllegalGeneration) {
 		c.reads, c.assigned = nil, nil
 	}
 	return err == nil
@@ -110,7 +110,7 @@ func (c *classicClient) updateTargets(member string) {
 }
 
 func (c *classicClient) joined(a JoinResponse, err error) {
-	if errors.Is(err, fault.MemberIDRequired) {
+	if errors.Is(err, errcode.MemberIDRequired) {
 		c.Member = a.Member
 	}
 	if !c.succeeded(err) {

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/zue-log/zue/server/internal/assignor"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // This file converts a classic group with members to a consumer group, and back. docs/internals/mixed-groups.md has the design.
@@ -33,7 +33,7 @@ const streamsAssignor = "stream"
 var stickyAssignors = []string{"sticky", "cooperative-sticky"}
 
 func (g *group) cannotUpgrade(reason string) error {
-	return fault.New(fault.UnknownGroup, "Cannot upgrade classic group %s to consumer group because %s.", g.name, reason)
+	return errcode.New(errcode.UnknownGroup, "Cannot upgrade classic group %s to consumer group because %s.", g.name, reason)
 }
 
 // UpgradeMemory returns the bytes that a request needs to parse the members of a classic group. It is 0 if a member with the
@@ -164,7 +164,7 @@ func (all *consumers) claimSince(epoch int32, partitions []assignor.Partition) (
 // dropClassicMembers empties a classic group. The members whose requests wait will join again.
 func (g *group) dropClassicMembers() {
 	for _, m := range g.sorted() {
-		g.delete(m, fault.Rebalancing)
+		g.delete(m, errcode.Rebalancing)
 		g.refund(&m.paid)
 	}
 	g.refund(&g.assignments)

@@ -6,7 +6,7 @@ import (
 
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/assignor"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -21,7 +21,7 @@ const (
 
 // errInterrupted refuses a join whose group has changed its type, or whose member has changed, since the request began.
 // All clients retry after this error.
-const errInterrupted = fault.CoordinatorUnavailable
+const errInterrupted = errcode.CoordinatorUnavailable
 
 // classicState is the state of a classic member in a consumer group. Each join of the member begins a new one.
 type classicState struct {
@@ -50,16 +50,16 @@ func (r *JoinRequest) Translate(group string, catalog Catalog, take func(bytes i
 	protocols := distinct(r.Protocols)
 	switch {
 	case r.Type != consumerType:
-		return nil, fault.InconsistentProtocol
+		return nil, errcode.InconsistentProtocol
 	case protocolsBytes(protocols) > maxClassicProtocols:
-		return nil, fault.GroupFull
+		return nil, errcode.GroupFull
 	}
 	if err := take(translationFactor * protocolsBytes(protocols)); err != nil {
 		return nil, err
 	}
 	s, ok := parseSubscription(protocols)
 	if !ok {
-		return nil, fault.InconsistentProtocol
+		return nil, errcode.InconsistentProtocol
 	}
 	j := &MixedJoin{isNew: r.Member == "", Heartbeat: ConsumerRequest{
 		Member: r.Member, Epoch: JoinEpoch, Instance: nonEmpty(valueOr(r.Instance, "")),
@@ -81,7 +81,7 @@ func (m *Machine) HasConsumers(name string) bool {
 }
 
 // RegisterClassic adds a classic member to a consumer group, or stores its new profile and subscription. After
-// fault.MemberIDRequired, the client must join again with the id j.Heartbeat.Member.
+// errcode.MemberIDRequired, the client must join again with the id j.Heartbeat.Member.
 func (m *Machine) RegisterClassic(now time.Time, name string, j *MixedJoin) (statelog.Change, error) {
 	m.now = now
 	if !m.HasConsumers(name) {
@@ -98,12 +98,12 @@ func (g *group) joinClassic(j *MixedJoin) error {
 	isCommon := func(p Protocol) bool { return g.supporters[p.Name] == g.consumers.classicMembers }
 	switch {
 	case !slices.ContainsFunc(r.classic.protocols, isCommon):
-		return fault.InconsistentProtocol
+		return errcode.InconsistentProtocol
 	case j.mustConfirm:
 		if !g.expect(r.Member, r.Owner, r.classicSession) {
-			return fault.GroupFull
+			return errcode.GroupFull
 		}
-		return fault.MemberIDRequired
+		return errcode.MemberIDRequired
 	case g.expected[r.Member] != nil && r.Instance == nil:
 		g.stopExpecting(r.Member)
 	case !j.isNew:
@@ -147,9 +147,9 @@ func (g *group) identify(s Sender) (*consumer, error) {
 	}
 	switch {
 	case c == nil:
-		return nil, fault.UnknownMember
+		return nil, errcode.UnknownMember
 	case c.id != s.ID:
-		return nil, fault.InstanceFenced
+		return nil, errcode.InstanceFenced
 	}
 	return c, nil
 }
@@ -161,11 +161,11 @@ func (g *group) hearClassic(s Sender) (*consumer, error) {
 	case err != nil:
 		return nil, err
 	case c.classic == nil:
-		return nil, fault.UnknownMember
+		return nil, errcode.UnknownMember
 	case !c.hasEpoch(s.Generation):
-		return nil, fault.IllegalGeneration
+		return nil, errcode.IllegalGeneration
 	case s.Generation != c.epoch: // a former leader has begun this generation of the classic group, and has not saved it
-		return nil, fault.Rebalancing
+		return nil, errcode.Rebalancing
 	}
 	c.restartSession()
 	if !c.classic.knowsEpoch && g.consumers.allClassic() {
@@ -185,7 +185,7 @@ func (g *group) syncClassic(r *SyncRequest) (SyncResponse, error) {
 	protocol := valueOr(r.Protocol, c.classic.protocols[0].Name)
 	supported := slices.ContainsFunc(c.classic.protocols, func(p Protocol) bool { return p.Name == protocol })
 	if !supported || valueOr(r.Type, consumerType) != consumerType {
-		return SyncResponse{}, fault.InconsistentProtocol
+		return SyncResponse{}, errcode.InconsistentProtocol
 	}
 	c.classic.syncBy = time.Time{}
 	return SyncResponse{consumerType, protocol, c.encodeAssignment()}, nil
@@ -203,7 +203,7 @@ func (g *group) heartbeatClassic(s Sender) error {
 	if c.classic.joinBy.IsZero() {
 		c.classic.joinBy = g.after(c.rebalance)
 	}
-	return fault.Rebalancing
+	return errcode.Rebalancing
 }
 
 // mustJoin reports whether a classic member should join again. Because each join stops an eager member, a member that waits for
@@ -228,7 +228,7 @@ func (c *consumer) missedRebalance() bool {
 // leaveConsumers removes members of either protocol from a consumer group, and returns an error or nil for each.
 // If their tombstones do not fit into one change, the client must ask again for the remaining members.
 func (g *group) leaveConsumers(members []Sender) []error {
-	refused := slices.Repeat([]error{fault.CoordinatorUnavailable}, len(members))
+	refused := slices.Repeat([]error{errcode.CoordinatorUnavailable}, len(members))
 	change, size := &g.machine.change, 0
 	for i := 0; i < len(members) && size < maxPart; i++ {
 		before := len(change.Control)

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/server/internal/assignor"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // TestRandomDeployments restarts the programs of a group with random protocols, while responses get lost, the topic grows, and the
@@ -116,7 +116,7 @@ func (d *deployment) run(p program) {
 	}
 	c := p.consumer
 	a, err := c.send()
-	if errors.Is(err, fault.InstanceInUse) {
+	if errors.Is(err, errcode.InstanceInUse) {
 		return
 	}
 	require.NoError(d.t, err)

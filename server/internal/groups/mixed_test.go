@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -58,7 +58,7 @@ func TestExpiredConsumerReturnsAfterTheDowngrade(t *testing.T) {
 	require.Equal(t, Classic, s.Summary("g").Kind)
 	require.NoError(t, old.commitOffset(old.reads[0]))
 	_, err := next.send()
-	require.ErrorIs(t, err, fault.UnknownMember, "fault.UnknownGroup would stop the client")
+	require.ErrorIs(t, err, errcode.UnknownMember, "errcode.UnknownGroup would stop the client")
 }
 
 func TestStalledClassicMemberIsFenced(t *testing.T) {
@@ -75,9 +75,9 @@ func TestStalledClassicMemberIsFenced(t *testing.T) {
 			require.Empty(t, next.beat())
 			s.wait(time.Second)
 			require.Equal(t, "t[0]", next.beat())
-			require.ErrorIs(t, old.commitOffset(0), fault.UnknownMember)
+			require.ErrorIs(t, old.commitOffset(0), errcode.UnknownMember)
 			old.join()
-			require.ErrorIs(t, old.err, fault.UnknownMember, "with a new epoch, it could commit for the partition that it has lost")
+			require.ErrorIs(t, old.err, errcode.UnknownMember, "with a new epoch, it could commit for the partition that it has lost")
 		})
 	}
 }
@@ -86,7 +86,7 @@ func TestUpgradeAndUserData(t *testing.T) {
 	for _, test := range []struct {
 		assignor, userData string
 		want               error
-	}{{"custom", "", nil}, {"custom", "x", fault.UnknownGroup}, {"cooperative-sticky", "x", nil}, {"stream", "", fault.UnknownGroup}} {
+	}{{"custom", "", nil}, {"custom", "x", errcode.UnknownGroup}, {"cooperative-sticky", "x", nil}, {"stream", "", errcode.UnknownGroup}} {
 		s := newScene(t, 1<<20, 1)
 		old := s.classic(eager)
 		old.Protocols[0].Name, old.userData = test.assignor, []byte(test.userData)
@@ -101,7 +101,7 @@ func TestRefusedUpgradeChangesNothing(t *testing.T) {
 		memory     int64
 		partitions int32
 		want       error
-	}{{100_000, 1000, fault.GroupFull}, {1 << 30, maxConverted / partitionMemory, fault.UnknownGroup}} {
+	}{{100_000, 1000, errcode.GroupFull}, {1 << 30, maxConverted / partitionMemory, errcode.UnknownGroup}} {
 		s := newScene(t, test.memory, test.partitions)
 		old := runClassic(s.classic(eager))
 		memory, records := s.config.Members.Taken(), len(s.log)
@@ -120,7 +120,7 @@ func TestClassicMemberPaysForItsSubscription(t *testing.T) {
 		settle(s.reader("first"))
 		taken, c := s.config.Members.Taken(), s.classic(eager)
 		c.userData = make([]byte, userData)
-		require.ErrorIs(t, runClassic(c).err, fault.GroupFull)
+		require.ErrorIs(t, runClassic(c).err, errcode.GroupFull)
 		require.Equal(t, taken, s.config.Members.Taken())
 	}
 }
@@ -138,7 +138,7 @@ func TestLargeLeaveFitsIntoAnEntry(t *testing.T) {
 	require.NoError(t, err)
 	require.Less(t, batch.Size(change.Control, 0), storage.MaxEntryBytes-maxConverted)
 	require.NoError(t, refused[0])
-	require.ErrorIs(t, refused[len(refused)-1], fault.CoordinatorUnavailable)
+	require.ErrorIs(t, refused[len(refused)-1], errcode.CoordinatorUnavailable)
 }
 
 // No subscription and no assignment makes a conversion panic, or keep memory.
@@ -168,7 +168,7 @@ func TestNewClassicMemberWithAStaleClaim(t *testing.T) {
 	c := s.classic(cooperative)
 	c.assigned = []int32{0}
 	c.join()
-	require.ErrorIs(t, c.err, fault.MemberIDRequired)
+	require.ErrorIs(t, c.err, errcode.MemberIDRequired)
 	c.join()
 	require.NoError(t, c.err)
 	c.sync()
@@ -182,7 +182,7 @@ func TestUpgradeDropsAMemberWithoutAnID(t *testing.T) {
 	old.Confirm = false
 	old.join()
 	s.reader("next").beat()
-	require.ErrorIs(t, old.err, fault.Rebalancing)
+	require.ErrorIs(t, old.err, errcode.Rebalancing)
 	old.join()
 	require.Len(t, s.Describe("g").Members, 2)
 }

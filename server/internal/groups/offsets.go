@@ -8,7 +8,7 @@ import (
 
 	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/replication/statelog"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
@@ -45,7 +45,7 @@ func (o Offset) Check() error {
 		length += utf16.RuneLen(r)
 	}
 	if length > MaxMetadata {
-		return fault.MetadataTooLarge
+		return errcode.MetadataTooLarge
 	}
 	return nil
 }
@@ -168,26 +168,26 @@ func (r *CommitRequest) Size(group string) (size int, err error) {
 	}
 	switch {
 	case !validName(group):
-		return 0, fault.InvalidGroup
+		return 0, errcode.InvalidGroup
 	case size > maxCommit:
-		return 0, fault.CommitTooLarge
+		return 0, errcode.CommitTooLarge
 	}
 	return size, nil
 }
 
 // Commit stores the offsets of a request that [CommitRequest.Size] has accepted. If the sender claims a generation of a group
-// that does not exist, the error is fault.UnknownGroup.
+// that does not exist, the error is errcode.UnknownGroup.
 func (m *Machine) Commit(now time.Time, group string, r *CommitRequest) (c statelog.Change, err error) {
 	switch h, state := m.history(group); {
 	case h.kind == Share:
-		err = fault.UnknownGroup
+		err = errcode.UnknownGroup
 	case r.Generation < 0 && (state == Empty || state == Dead):
 	case state == Dead:
-		err = fault.UnknownGroup
+		err = errcode.UnknownGroup
 	case h.kind == Consumer:
 		err = m.groups[group].checkCommit(r)
 	case state == Empty:
-		err = fault.UnknownMember
+		err = errcode.UnknownMember
 	default:
 		err = m.hear(now, group, r.Sender, Syncing)
 	}
@@ -219,8 +219,8 @@ func (m *Machine) saveHistory(now time.Time, group string) {
 
 // checkGrowth returns an error unless the owner of a commit has the memory for it.
 func (m *Machine) checkGrowth(group string, r *CommitRequest) error {
-	if !m.config.Offsets.HasRoom(r.Owner, m.growth(group, r)) {
-		return fault.CommitTooLarge
+	if !m.config.Offsets.HasFreeSpace(r.Owner, m.growth(group, r)) {
+		return errcode.CommitTooLarge
 	}
 	return nil
 }

@@ -8,7 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kbin"
 
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -20,12 +20,12 @@ type PendingOffset struct{ Key, Value, Header []byte }
 func (m *Machine) Prepare(now time.Time, group string, r *CommitRequest, position uint64) (pending []PendingOffset, err error) {
 	switch h, state := m.history(group); {
 	case group == "":
-		err = fault.InvalidGroup
+		err = errcode.InvalidGroup
 	case h.kind == Share:
-		err = fault.UnknownGroup
+		err = errcode.UnknownGroup
 	case r.Generation < 0 && (state == Empty || state == Dead || r.ID == "" && r.Instance == nil):
 	case state == Dead:
-		err = fault.UnknownGroup
+		err = errcode.UnknownGroup
 	case h.kind == Consumer:
 		err = m.groups[group].checkCommit(r)
 	default:

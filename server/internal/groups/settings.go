@@ -11,15 +11,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kbin"
 
 	"github.com/zue-log/zue/replication/statelog"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // Setting is a setting of a group.
 type Setting struct {
 	Name, Value, Default, Doc string
 	Type                      string // Number, Boolean or Text
-	// Own reports that the group has set Value.
-	Own bool
+	// Overridden reports that the group has set Value.
+	Overridden bool
 }
 
 // SettingChange sets a setting, or resets it to its default if Value is nil.
@@ -79,7 +79,7 @@ type Author struct {
 // heartbeats.
 func (m *Machine) Configure(group string, by Author, changes []SettingChange, replace bool) (c statelog.Change, err error) {
 	if !validName(group) {
-		return c, fault.InvalidGroup
+		return c, errcode.InvalidGroup
 	}
 	old, exists := m.settings[group]
 	next := ownSettings{by.Owner, map[*settingRule]string{}, old.writer}
@@ -104,8 +104,8 @@ func (m *Machine) Configure(group string, by Author, changes []SettingChange, re
 	case len(next.values) == 0 && exists:
 		m.putControl(controlKey(settingsKind, group, ""), nil)
 	case len(next.values) == 0:
-	case (!exists || old.owner != by.Owner) && !m.config.Offsets.HasRoom(by.Owner, groupMemory(group)):
-		return c, fault.New(fault.InvalidSetting, "the memory for offsets and settings of groups is used up: delete groups, or raise --max-memory")
+	case (!exists || old.owner != by.Owner) && !m.config.Offsets.HasFreeSpace(by.Owner, groupMemory(group)):
+		return c, errcode.New(errcode.InvalidSetting, "the memory for offsets and settings of groups is used up: delete groups, or raise --max-memory")
 	default:
 		m.putControl(controlKey(settingsKind, group, ""), next.encode())
 	}
@@ -118,7 +118,7 @@ func concernsDeadLetters(c SettingChange) bool {
 
 func (s ownSettings) checkSession(session, heartbeat *settingRule) error {
 	if s.number(session) <= s.number(heartbeat) {
-		return fault.New(fault.InvalidSetting, "%s=%s must be greater than %s=%s: change both", session.name, s.value(session), heartbeat.name, s.value(heartbeat))
+		return errcode.New(errcode.InvalidSetting, "%s=%s must be greater than %s=%s: change both", session.name, s.value(session), heartbeat.name, s.value(heartbeat))
 	}
 	return nil
 }
@@ -130,7 +130,7 @@ func (s ownSettings) change(c SettingChange) error {
 	case i < 0 && c.Value == nil:
 		return nil
 	case i < 0:
-		return fault.New(fault.InvalidSetting, "unknown setting %q: zue-client group alter --help lists the settings of groups", c.Name)
+		return errcode.New(errcode.InvalidSetting, "unknown setting %q: zue-client group alter --help lists the settings of groups", c.Name)
 	case c.Value == nil:
 		delete(s.values, settingRules[i])
 		return nil
@@ -138,7 +138,7 @@ func (s ownSettings) change(c SettingChange) error {
 	rule := settingRules[i]
 	value, valid := rule.parse(strings.TrimSpace(*c.Value))
 	if !valid {
-		return fault.New(fault.InvalidSetting, "%s=%s: must be %s", c.Name, *c.Value, rule.want)
+		return errcode.New(errcode.InvalidSetting, "%s=%s: must be %s", c.Name, *c.Value, rule.want)
 	}
 	s.values[rule] = value
 	return nil

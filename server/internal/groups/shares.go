@@ -1,7 +1,7 @@
 package groups
 
 import (
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/share"
 )
 
@@ -33,7 +33,7 @@ func (s ownSettings) backoff() share.Backoff {
 
 func (m *Machine) checkShareName(group string) error {
 	if group == "" || !validName(group) {
-		return fault.New(fault.InvalidGroup, "the name of a group must have 1 to %d bytes of UTF-8", maxName)
+		return errcode.New(errcode.InvalidGroup, "the name of a group must have 1 to %d bytes of UTF-8", maxName)
 	}
 	if d := m.Summary(group); d.State != Dead {
 		return d.NotFound(Share)

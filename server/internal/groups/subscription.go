@@ -5,7 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kbin"
 
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // consumerType is the type of the protocols in which a member's metadata begins with its topics. All other metadata is opaque.
@@ -54,14 +54,14 @@ func (g *group) sameTopics(a, b *member) bool {
 
 // Subscribed reports for the topics of some partitions whether a member subscribes to them. As in Kafka, that is true for all
 // topics if a subscription cannot be read, or the group has not chosen its protocol yet. If the members are no consumers, the
-// error is fault.GroupNotEmpty.
+// error is errcode.GroupNotEmpty.
 func (m *Machine) Subscribed(group string, partitions []Partition) (map[string]bool, error) {
 	g := m.groups[group]
 	switch {
 	case g == nil || g.state == Empty:
 		return nil, nil
 	case g.protocolType != consumerType:
-		return nil, fault.GroupNotEmpty
+		return nil, errcode.GroupNotEmpty
 	}
 	subscribed := map[string]bool{}
 	for _, p := range partitions {

@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/replication/statelog"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // subscriber returns the request of a new consumer, which need not confirm its id.
@@ -33,15 +33,15 @@ func (c *coordinator) startJoin(r *joinRequest) (wait func() JoinResponse) {
 }
 
 // form lets new members join an empty group in this order, and returns their answers.
-func (c *coordinator) form(requests ...*joinRequest) (answers []JoinResponse) {
+func (c *coordinator) form(requests ...*joinRequest) (responses []JoinResponse) {
 	var waits []func() JoinResponse
 	for _, r := range requests {
 		waits = append(waits, c.startJoin(r))
 	}
 	for _, wait := range waits {
-		answers = append(answers, wait())
+		responses = append(responses, wait())
 	}
-	return answers
+	return responses
 }
 
 // sync syncs members, of which the first one leads.
@@ -70,8 +70,8 @@ func TestSyncTimeout(t *testing.T) {
 		synced int // members
 		want   []error
 	}{
-		"no member syncs":      {0, []error{fault.UnknownMember, fault.UnknownMember}},
-		"only the leader does": {1, []error{fault.Rebalancing, fault.UnknownMember}},
+		"no member syncs":      {0, []error{errcode.UnknownMember, errcode.UnknownMember}},
+		"only the leader does": {1, []error{errcode.Rebalancing, errcode.UnknownMember}},
 		"both do":              {2, []error{nil, nil}},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -90,15 +90,15 @@ func TestForeignInstance(t *testing.T) {
 		members := c.form(subscriber("static"), subscriber(""))
 		c.sync(members...)
 		for _, j := range members {
-			require.Equal(t, fault.UnknownMember, c.Heartbeat(j.Member, "other", 1))
-			require.Equal(t, fault.UnknownMember, c.Commit(j.Member, "other", 1, 1))
-			require.Equal(t, fault.UnknownMember, c.Leave(j.Member, "other"))
+			require.Equal(t, errcode.UnknownMember, c.Heartbeat(j.Member, "other", 1))
+			require.Equal(t, errcode.UnknownMember, c.Commit(j.Member, "other", 1, 1))
+			require.Equal(t, errcode.UnknownMember, c.Leave(j.Member, "other"))
 			_, err := c.Sync(t.Context(), "g", j.Member, "other", 1, nil)
-			require.Equal(t, fault.UnknownMember, err)
+			require.Equal(t, errcode.UnknownMember, err)
 			_, err = c.Join(t.Context(), request("other", j.Member))
-			require.Equal(t, fault.UnknownMember, err)
+			require.Equal(t, errcode.UnknownMember, err)
 		}
-		require.Equal(t, fault.InstanceFenced, c.Heartbeat(members[1].Member, "static", 1))
+		require.Equal(t, errcode.InstanceFenced, c.Heartbeat(members[1].Member, "static", 1))
 	})
 }
 
@@ -151,7 +151,7 @@ func TestNewMemberTimeout(t *testing.T) {
 		c.sync(members...)
 		start, old := time.Now(), c.startJoin(request("", members[0].Member))
 		j, err := c.Join(t.Context(), subscriber(""))
-		require.Equal(t, fault.UnknownMember, err)
+		require.Equal(t, errcode.UnknownMember, err)
 		require.Empty(t, j.Member)
 		require.InDelta(t, freshTimeout, time.Since(start), float64(statelog.TickInterval))
 		require.EqualValues(t, 2, old().Generation)
@@ -166,7 +166,7 @@ func TestExpectedMember(t *testing.T) {
 		members := c.form(subscriber(""))
 		start := time.Now()
 		_, err := c.Join(t.Context(), r)
-		require.Equal(t, fault.MemberIDRequired, err)
+		require.Equal(t, errcode.MemberIDRequired, err)
 		require.EqualValues(t, 2, c.startJoin(request("", members[0].Member))().Generation)
 		require.InDelta(t, r.Session, time.Since(start), float64(statelog.TickInterval))
 	})

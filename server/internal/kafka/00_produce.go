@@ -10,7 +10,7 @@ import (
 
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/conn"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/txn"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -49,7 +49,7 @@ func produce(s *session, request kmsg.Request) error {
 	a.Independent, a.Lenient, a.Done = true, true, p.slot.Complete
 	count := 0
 	for i := range r.Topics {
-		a.AnswerBytes += broker.AppendOverhead + len(r.Topics[i].Topic)
+		a.ResponseBytes += broker.AppendOverhead + len(r.Topics[i].Topic)
 		count += len(r.Topics[i].Partitions)
 	}
 	a.Batches = make([]broker.Batch, 0, count)
@@ -68,12 +68,12 @@ func produce(s *session, request kmsg.Request) error {
 		}
 	}
 	if transactional && r.TransactionID == nil {
-		refused = fault.New(fault.TransactionalIDForbidden, "a batch is transactional, but the request has no transactional id")
+		refused = errcode.New(errcode.TransactionalIDForbidden, "a batch is transactional, but the request has no transactional id")
 	}
 	for i := range a.Batches {
 		a.Batches[i].Err = refused
 	}
-	a.Last, a.Alone = len(s.unread) == 0, s.Defer(&p.slot, p, len(s.frame)+count*broker.AppendOverhead+a.AnswerBytes)
+	a.Last, a.Alone = len(s.unread) == 0, s.Defer(&p.slot, p, len(s.frame)+count*broker.AppendOverhead+a.ResponseBytes)
 	s.expectProduce()
 	if transactional {
 		s.options.Coordinator.Append(&s.caller, txn.Request{ID: orEmpty(r.TransactionID), V2: r.Version >= 12}, a)
@@ -88,24 +88,24 @@ func producedBatch(r *kmsg.ProduceRequest, records []byte) (body []byte, checksu
 	f, rest, err := batch.ParseFrame(records)
 	switch {
 	case err != nil && corruptFrame(records):
-		err = fault.New(fault.Checksum, "%w", err)
+		err = errcode.New(errcode.Checksum, "%w", err)
 	case err != nil && len(records) > batch.FrameSize && int8(records[0]) < 0:
 		err = errFirstOffset
 	case err != nil:
-		err = fault.New(fault.InvalidRecord, "%w", err)
+		err = errcode.New(errcode.InvalidRecord, "%w", err)
 	case r.Version < 7 && batch.CodecOf(f.Body) == batch.CodecZstd:
-		err = fault.New(fault.InvalidRecord, "%w: zstd needs version 7 of this request", kerr.UnsupportedCompressionType)
+		err = errcode.New(errcode.InvalidRecord, "%w: zstd needs version 7 of this request", kerr.UnsupportedCompressionType)
 	case len(rest) > 0:
-		err = fault.New(fault.InvalidRecord, "%d bytes after the first batch: a request can have one for each partition", len(rest))
+		err = errcode.New(errcode.InvalidRecord, "%d bytes after the first batch: a request can have one for each partition", len(rest))
 	case r.Acks < -1 || r.Acks > 1:
-		err = fault.New(fault.InvalidRequest, "%w: acks is %d", kerr.InvalidRequiredAcks, r.Acks)
+		err = errcode.New(errcode.InvalidRequest, "%w: acks is %d", kerr.InvalidRequiredAcks, r.Acks)
 	case f.Offset != 0:
 		err = errFirstOffset
 	}
 	return f.Body, f.Checksum, err
 }
 
-var errFirstOffset = fault.New(fault.InvalidRecord, "the first offset of a produced batch must be 0")
+var errFirstOffset = errcode.New(errcode.InvalidRecord, "the first offset of a produced batch must be 0")
 
 // corruptFrame reports whether a frame has an impossible length or magic. Kafka then answers CORRUPT_MESSAGE, not INVALID_RECORD.
 func corruptFrame(b []byte) bool {
@@ -169,8 +169,8 @@ func producedPartition(b *broker.Batch, version int16) kmsg.ProduceResponseTopic
 	}
 	_, to.ErrorMessage = codeAndReason(b.Err)
 	to.ErrorCode = abortableCode(b.Err, version >= 11)
-	switch fault.Of(b.Err).Kind {
-	case fault.InvalidRecord, fault.NoKey, fault.InvalidTimestamp, fault.UnknownProducer, fault.ProducerFenced, fault.SequenceGap:
+	switch errcode.Of(b.Err).Kind {
+	case errcode.InvalidRecord, errcode.NoKey, errcode.InvalidTimestamp, errcode.UnknownProducer, errcode.ProducerFenced, errcode.SequenceGap:
 		if b.Malformed == nil || b.Malformed == error(errFirstOffset) { // in Kafka, the log finds these faults
 			to.LogStartOffset = int64(b.Start)
 		}

@@ -13,7 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // Fetch returns batches of several partitions, and waits for them. Right: read on each topic.
@@ -115,7 +115,7 @@ func (s *session) finishLongPoll() error {
 	s.longPoll, s.streaming = longPoll{}, true
 	defer e.Release()
 	noLeader := e.Finish()
-	if noLeader != nil && !errors.Is(noLeader, fault.NotLeader) {
+	if noLeader != nil && !errors.Is(noLeader, errcode.NotLeader) {
 		return noLeader
 	}
 	answer := e.Answer
@@ -179,7 +179,7 @@ func (s *session) dropPrepared() {
 
 // wrongLeader reports whether the answer for a partition should name the leader (KIP-951).
 func wrongLeader(p broker.Fetched) bool {
-	return p.Err != nil && (errors.Is(p.Err, fault.NotLeader) || errors.Is(p.Err, fault.FencedEpoch))
+	return p.Err != nil && (errors.Is(p.Err, errcode.NotLeader) || errors.Is(p.Err, errcode.FencedEpoch))
 }
 
 // fetchEncoder encodes a fetch response around its batches, which go from the mapped files to the connection.
@@ -283,7 +283,7 @@ func (e *fetchEncoder) partition(p *broker.Fetched) {
 		replica = -1
 	}
 	switch {
-	case errors.Is(p.Err, fault.UnknownTopic), errors.Is(p.Err, fault.UnknownTopicID), errors.Is(p.Err, fault.TopicForbidden):
+	case errors.Is(p.Err, errcode.UnknownTopic), errors.Is(p.Err, errcode.UnknownTopicID), errors.Is(p.Err, errcode.TopicForbidden):
 		start, end, aborted = -1, -1, 0
 	case p.Err != nil:
 		start, end = -1, -1

@@ -45,7 +45,7 @@ type (
 )
 
 func listOffsets(s *session, r *kmsg.ListOffsetsRequest, a *kmsg.ListOffsetsResponse) error {
-	_, stale := s.caller.Barrier(0)
+	_, stale := s.caller.ReadIndex(0)
 	asked := newPartitionSet[offsetQuery]()
 	for _, t := range r.Topics {
 		if r.Version == 0 { // Kafka does not merge these
@@ -116,7 +116,7 @@ func findOffset(c *broker.Caller, ref broker.PartitionRef, p offsetQuery, r *kms
 	offset, at := bounds.Start, int64(broker.NoTime)
 	switch p.Timestamp {
 	case earliestLocalOffset, latestTieredOffset, earliestPendingOffset:
-		local, err := c.LocalStart(ref)
+		local, err := c.LocalLogStartOffset(ref)
 		if err != nil || local == 0 && p.Timestamp != earliestLocalOffset {
 			return err
 		}

@@ -11,7 +11,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
@@ -121,7 +121,7 @@ func (s *session) findByName(r *kmsg.MetadataRequest) (found []foundTopic) {
 	}
 	for _, name := range names {
 		t, err := lookUpTopic(&s.caller, name)
-		if errors.Is(err, fault.UnknownTopic) {
+		if errors.Is(err, errcode.UnknownTopic) {
 			err = cmp.Or(refused[name], err)
 		}
 		found = append(found, foundTopic{&name, s.caller.TopicID(t), len(t.Partitions), err})
@@ -133,9 +133,9 @@ func (s *session) findByName(r *kmsg.MetadataRequest) (found []foundTopic) {
 func lookUpTopic(c *broker.Caller, name string) (broker.Topic, error) {
 	t, err := c.Topic(name)
 	switch {
-	case errors.Is(err, fault.Overloaded):
+	case errors.Is(err, errcode.Overloaded):
 		err = kerr.LeaderNotAvailable // clients try again
-	case errors.Is(err, fault.UnknownTopic):
+	case errors.Is(err, errcode.UnknownTopic):
 		err = cmp.Or(broker.CheckName(name), err)
 	}
 	return t, err
@@ -147,7 +147,7 @@ func describeFound(c *broker.Caller, b *brokers, found []foundTopic, a *kmsg.Met
 	for _, f := range found {
 		size += metadataMemory(orEmpty(f.name), f.partitions)
 	}
-	if err := c.Meter.Take(min(size, c.Meter.Room())); err != nil {
+	if err := c.Meter.Take(min(size, c.Meter.FreeSpace())); err != nil {
 		return err
 	}
 	for _, f := range found {
@@ -169,7 +169,7 @@ func describeAll(c *broker.Caller, b *brokers, a *kmsg.MetadataResponse) error {
 	}
 	// --max-partitions bounds the answer, too. If it could be too large, a user with many topics could keep others from
 	// listing theirs.
-	if err := c.Meter.Take(min(size, c.Meter.Room())); err != nil {
+	if err := c.Meter.Take(min(size, c.Meter.FreeSpace())); err != nil {
 		return err
 	}
 	a.Topics = make([]kmsg.MetadataResponseTopic, 0, count)
@@ -187,7 +187,7 @@ func metadataMemory(name string, partitions int) int {
 func (b *brokers) describe(f foundTopic) kmsg.MetadataResponseTopic {
 	t := kmsg.NewMetadataResponseTopic()
 	t.ErrorCode, t.Topic, t.TopicID = code(f.err), f.name, f.id
-	t.IsInternal = wire.ReservedTopic(orEmpty(f.name)) && !errors.Is(f.err, fault.TopicForbidden)
+	t.IsInternal = wire.ReservedTopic(orEmpty(f.name)) && !errors.Is(f.err, errcode.TopicForbidden)
 	t.Partitions = make([]kmsg.MetadataResponseTopicPartition, f.partitions)
 	for i := range t.Partitions {
 		p := &t.Partitions[i]
@@ -201,18 +201,18 @@ func (b *brokers) describe(f foundTopic) kmsg.MetadataResponseTopic {
 func autoCreate(c *broker.Caller, names []string, partitions int) map[string]error {
 	var changes []broker.Change
 	for _, name := range names {
-		if _, err := c.Topic(name); errors.Is(err, fault.UnknownTopic) && !wire.ReservedTopic(name) && len(changes) < api.MaxTopics {
+		if _, err := c.Topic(name); errors.Is(err, errcode.UnknownTopic) && !wire.ReservedTopic(name) && len(changes) < api.MaxTopics {
 			changes = append(changes, broker.Change{Op: api.CreateTopic, Name: name, Partitions: uint32(partitions)})
 		}
 	}
 	failed := c.ChangeTopics(changes, false)
 	refused := map[string]error{}
-	if slices.Contains(names, wire.OffsetsTopic) && c.May(api.RightDescribe, wire.OffsetsTopic) && c.CreateOffsetsTopic() != nil {
+	if slices.Contains(names, wire.OffsetsTopic) && c.Allows(api.PermissionDescribe, wire.OffsetsTopic) && c.CreateOffsetsTopic() != nil {
 		refused[wire.OffsetsTopic] = kerr.LeaderNotAvailable // monitors of lag need it before the first group does
 	}
 	for _, ch := range changes {
 		refused[ch.Name] = ch.Err
-		if errors.Is(ch.Err, failed) || ch.Err == nil || errors.Is(ch.Err, fault.TopicExists) {
+		if errors.Is(ch.Err, failed) || ch.Err == nil || errors.Is(ch.Err, errcode.TopicExists) {
 			refused[ch.Name] = kerr.LeaderNotAvailable // if this node lacks the topic, clients try again
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/coordinator"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
 )
 
@@ -53,8 +53,8 @@ func offsetCommit(s *session, r *kmsg.OffsetCommitRequest, a *kmsg.OffsetCommitR
 		topic := kmsg.OffsetCommitResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
 		for i, p := range t.Partitions {
 			err := cmp.Or(refused, offsets[i].Err)
-			if r.Version < 9 && (errors.Is(err, fault.UnknownGroup) || errors.Is(err, fault.StaleEpoch)) {
-				err = fault.IllegalGeneration
+			if r.Version < 9 && (errors.Is(err, errcode.UnknownGroup) || errors.Is(err, errcode.StaleEpoch)) {
+				err = errcode.IllegalGeneration
 			}
 			topic.Partitions = append(topic.Partitions, kmsg.OffsetCommitResponseTopicPartition{Partition: p.Partition, ErrorCode: code(err)})
 		}
@@ -69,6 +69,6 @@ const offsetsByID = 10
 // mayRead reports whether a partition exists, and the client may read it. Kafka leaves the topic of such a partition out of an
 // answer about offsets if the request names none of its partitions.
 func (s *session) mayRead(p broker.PartitionRef) bool {
-	_, err := s.caller.Resolve(api.RightRead, &p)
+	_, err := s.caller.Resolve(api.PermissionRead, &p)
 	return err == nil
 }

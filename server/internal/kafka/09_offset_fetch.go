@@ -7,7 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/server/internal/coordinator"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/limit"
 )
@@ -82,8 +82,8 @@ func (s *session) fetchGroup(r *kmsg.OffsetFetchRequest, in *kmsg.OffsetFetchReq
 	} else {
 		refused = s.options.Coordinator.Fetch(&s.caller, in.Group, sender, offsets)
 	}
-	if errors.Is(refused, fault.CoordinatorUnavailable) {
-		refused = fault.NotCoordinator // clients do not expect the other error
+	if errors.Is(refused, errcode.CoordinatorUnavailable) {
+		refused = errcode.NotCoordinator // clients do not expect the other error
 	}
 	out.Group, out.ErrorCode = in.Group, code(refused)
 	if err != nil || refused != nil && r.Version >= 2 {
@@ -99,7 +99,7 @@ func (s *session) fetchGroup(r *kmsg.OffsetFetchRequest, in *kmsg.OffsetFetchReq
 				o.Offset, o.Err = noOffset, refused
 			case o.Unstable && r.RequireStable:
 				o.Offset, o.Err = noOffset, kerr.UnstableOffsetCommit
-			case !errors.Is(o.Err, fault.TopicForbidden) && !errors.Is(o.Err, fault.UnknownTopicID):
+			case !errors.Is(o.Err, errcode.TopicForbidden) && !errors.Is(o.Err, errcode.UnknownTopicID):
 				o.Err = nil
 			}
 			topic.Partitions = append(topic.Partitions, kmsg.OffsetFetchResponseGroupTopicPartition{

@@ -52,9 +52,9 @@ func (s *session) coordinator(b *brokers, keyType int8, key string) (node, error
 	var err error
 	switch keyType {
 	case group:
-		err = s.caller.CheckGroup(api.RightDescribe, key)
+		err = s.caller.CheckGroup(api.PermissionDescribe, key)
 	case transaction:
-		err = s.caller.CheckTransactionalID(api.RightDescribe, key)
+		err = s.caller.CheckTransactionalID(api.PermissionDescribe, key)
 	default:
 		err = fmt.Errorf("%w: key type %d: Zue has only coordinators of consumer groups and transactions", kerr.InvalidRequest, keyType)
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/server/internal/coordinator"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
 )
 
@@ -47,7 +47,7 @@ func joinGroup(s *session, r *kmsg.JoinGroupRequest, a *kmsg.JoinGroupResponse) 
 		refused = described[0].Err
 		members := described[0].Members
 		if refused == nil && described[0].Kind != groups.Classic { // the group was upgraded since the generation began
-			members, refused = nil, fault.Rebalancing
+			members, refused = nil, errcode.Rebalancing
 		}
 		for _, m := range members {
 			if !m.New { // otherwise it has come since the generation began
@@ -59,7 +59,7 @@ func joinGroup(s *session, r *kmsg.JoinGroupRequest, a *kmsg.JoinGroupResponse) 
 	if refused == nil {
 		a.Generation, a.LeaderID, a.SkipAssignment = out.Generation, out.Leader, out.Skip
 		a.ProtocolType, a.Protocol = &out.Type, orNull(out.Protocol)
-	} else if out.Member == "" && !errors.Is(refused, fault.UnknownMember) && !errors.Is(refused, fault.GroupForbidden) {
+	} else if out.Member == "" && !errors.Is(refused, errcode.UnknownMember) && !errors.Is(refused, errcode.GroupForbidden) {
 		a.MemberID = member // some clients take their id from each answer
 	}
 	return nil

@@ -5,7 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
 )
 
@@ -22,7 +22,7 @@ func init() {
 
 func syncGroup(s *session, r *kmsg.SyncGroupRequest, a *kmsg.SyncGroupResponse) error {
 	if r.Version >= 5 && (r.ProtocolType == nil || r.Protocol == nil) {
-		a.ErrorCode = code(fault.InconsistentProtocol)
+		a.ErrorCode = code(errcode.InconsistentProtocol)
 		return nil
 	}
 	sync := groups.SyncRequest{

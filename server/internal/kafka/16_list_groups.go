@@ -7,7 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
@@ -21,7 +21,7 @@ func init() {
 
 func listGroups(s *session, r *kmsg.ListGroupsRequest, a *kmsg.ListGroupsResponse) error {
 	all, err := s.options.Coordinator.List(&s.caller)
-	if errors.Is(err, fault.NotCoordinator) {
+	if errors.Is(err, errcode.NotCoordinator) {
 		a.ErrorCode = s.codeWithoutList()
 		return nil
 	}

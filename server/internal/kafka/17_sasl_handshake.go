@@ -15,14 +15,14 @@ import (
 //   - A connection logs in once. The login replaces that by a certificate.
 //   - After version 0, the messages of the login have only a length, and no header.
 func init() {
-	register(requestType{key: kmsg.SASLHandshake, min: 0, max: 1, answer: reply(saslHandshake), beforeLogin: true, layout: []field{text}})
+	register(requestType{key: kmsg.SASLHandshake, min: 0, max: 1, answer: reply(saslHandshake), beforeAuth: true, layout: []field{text}})
 }
 
 // saslPlain is the mechanism that sends the password.
 const saslPlain = "PLAIN"
 
-// saslLogin is the state of the login with SASL. The zero value means that none has begun.
-type saslLogin struct {
+// saslAuth is the state of the login with SASL. The zero value means that none has begun.
+type saslAuth struct {
 	begun, done bool
 	scram       scram.Mechanism // 0: PLAIN
 	bare        bool            // the next message has no header
@@ -33,7 +33,7 @@ func saslHandshake(s *session, r *kmsg.SASLHandshakeRequest, a *kmsg.SASLHandsha
 		a.ErrorCode = kerr.IllegalSaslState.Code
 		return nil
 	}
-	login := saslLogin{begun: true, bare: r.Version == 0}
+	login := saslAuth{begun: true, bare: r.Version == 0}
 	if s.Encrypted() {
 		a.SupportedMechanisms = []string{saslPlain}
 	}

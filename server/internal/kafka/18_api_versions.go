@@ -16,7 +16,7 @@ import (
 //   - A client that expects another cluster or node at this address is told to look for the cluster again.
 func init() {
 	register(requestType{
-		key: kmsg.ApiVersions, min: 0, max: 5, answer: reply(apiVersions), beforeLogin: true,
+		key: kmsg.ApiVersions, min: 0, max: 5, answer: reply(apiVersions), beforeAuth: true,
 		layout: []field{text.since(3), text.since(3), text.since(5), fixed(4).since(5)},
 	})
 }
@@ -94,7 +94,7 @@ func (s *session) checkClient(r *kmsg.ApiVersionsRequest) error {
 
 // refuseVersions answers a request with an unknown version.
 func (s *session) refuseVersions() error {
-	if err := s.AwaitAnswers(); err != nil {
+	if err := s.AwaitResponses(); err != nil {
 		return err
 	}
 	own := apis[kmsg.ApiVersions].versions()

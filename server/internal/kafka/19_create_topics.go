@@ -13,7 +13,7 @@ import (
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // CreateTopics creates topics. Right: create on each topic. The answer has their settings if the client may describe them.
@@ -53,7 +53,7 @@ func createTopics(s *session, r *kmsg.CreateTopicsRequest, a *kmsg.CreateTopicsR
 		out.ErrorCode, out.ErrorMessage = changeError(c.Err)
 		switch {
 		case c.Err != nil || r.Version < 5:
-		case !s.caller.May(api.RightDescribeConfigs, c.Name):
+		case !s.caller.Allows(api.PermissionDescribeConfigs, c.Name):
 			out.TopicID, out.ConfigErrorCode = s.createdID(c.Name, r.ValidateOnly), kerr.TopicAuthorizationFailed.Code
 		default:
 			out.TopicID, out.Configs = s.createdID(c.Name, r.ValidateOnly), createdConfigs(defaults, c.Settings)
@@ -79,14 +79,14 @@ func (b *brokers) creation(in *kmsg.CreateTopicsRequestTopic, defaultPartitions 
 	}
 	c.Partitions, c.Err = uint32(max(partitions, 0)), checkPartitions(partitions)
 	if in.Topic == quorumTopic {
-		c.Err = fault.New(fault.InvalidRequest, "Kafka's tools take this name for the log of the controllers: choose another one")
+		c.Err = errcode.New(errcode.InvalidRequest, "Kafka's tools take this name for the log of the controllers: choose another one")
 	}
 	positions := map[string]int{}
 	for _, setting := range in.Configs {
 		at, seen := positions[setting.Name]
 		switch {
 		case setting.Value == nil:
-			c.Objection = fault.New(fault.InvalidSetting, "%s is null: leave it out to get the default", setting.Name)
+			c.Objection = errcode.New(errcode.InvalidSetting, "%s is null: leave it out to get the default", setting.Name)
 		case seen: // the last value counts
 			c.Settings[at].Value = *setting.Value
 		default:
@@ -100,7 +100,7 @@ func (b *brokers) creation(in *kmsg.CreateTopicsRequestTopic, defaultPartitions 
 // checkNewAssignment checks the nodes that a client has chosen for the partitions of a new topic.
 func (b *brokers) checkNewAssignment(in *kmsg.CreateTopicsRequestTopic) error {
 	if in.NumPartitions != -1 || in.ReplicationFactor != -1 {
-		return fault.New(fault.InvalidRequest, "with a replica assignment, the number of partitions and the replication factor must be -1")
+		return errcode.New(errcode.InvalidRequest, "with a replica assignment, the number of partitions and the replication factor must be -1")
 	}
 	assigned := make([]bool, len(in.ReplicaAssignment))
 	for _, p := range in.ReplicaAssignment {

@@ -5,7 +5,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // DeleteTopics deletes topics with their records, by name or by id. Right: delete on each topic.
@@ -41,19 +41,19 @@ func deleteTopics(s *session, r *kmsg.DeleteTopicsRequest, a *kmsg.DeleteTopicsR
 		a.Topics = append(a.Topics, out)
 	}
 	s.catchUp()
-	changes, answers := s.deletions(all)
+	changes, responses := s.deletions(all)
 	_ = s.caller.ChangeTopics(changes, false) // each change has the error
 	for i := range changes {
-		answers[i].ErrorCode, answers[i].ErrorMessage = changeError(changes[i].Err)
+		responses[i].ErrorCode, responses[i].ErrorMessage = changeError(changes[i].Err)
 	}
-	a.Topics = append(a.Topics, answers...)
+	a.Topics = append(a.Topics, responses...)
 	return nil
 }
 
-var errNameOrID = fault.New(fault.InvalidRequest, "a topic to delete must have either a name or an id")
+var errNameOrID = errcode.New(errcode.InvalidRequest, "a topic to delete must have either a name or an id")
 
 // deletions returns a change, and an answer without its error, for each different topic.
-func (s *session) deletions(all []deletedTopic) (changes []broker.Change, answers []kmsg.DeleteTopicsResponseTopic) {
+func (s *session) deletions(all []deletedTopic) (changes []broker.Change, responses []kmsg.DeleteTopicsResponseTopic) {
 	topics, repeated := withoutRepeats(all, func(t *deletedTopic) deletedTopic { return *t })
 	for _, in := range topics {
 		c, out := broker.Change{Op: api.DeleteTopic, Name: in.name, ID: in.id}, kmsg.DeleteTopicsResponseTopic{TopicID: in.id}
@@ -79,7 +79,7 @@ func (s *session) deletions(all []deletedTopic) (changes []broker.Change, answer
 			}
 			c.Name, out.Topic = t.Name, &t.Name
 		}
-		changes, answers = append(changes, c), append(answers, out)
+		changes, responses = append(changes, c), append(responses, out)
 	}
-	return changes, answers
+	return changes, responses
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // InitProducerID returns the id of an idempotent or a transactional producer. Right: write on some topic, or on the transactional id.
@@ -33,7 +33,7 @@ func initProducerID(s *session, r *kmsg.InitProducerIDRequest, a *kmsg.InitProdu
 	switch id, err := s.caller.NewProducerID(); {
 	case err == nil:
 		a.ProducerID, a.ProducerEpoch = id, 0
-	case errors.Is(err, fault.ClusterForbidden):
+	case errors.Is(err, errcode.ClusterForbidden):
 		a.ErrorCode = code(err)
 	default:
 		a.ErrorCode = kerr.CoordinatorLoadInProgress.Code // clients try again, perhaps with another node

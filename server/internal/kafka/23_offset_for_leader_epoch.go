@@ -22,7 +22,7 @@ func init() {
 
 func offsetForLeaderEpoch(s *session, r *kmsg.OffsetForLeaderEpochRequest, a *kmsg.OffsetForLeaderEpochResponse) error {
 	c := &s.caller
-	_, stale := c.Barrier(0)
+	_, stale := c.ReadIndex(0)
 	var all []requestPosition
 	for i, t := range r.Topics {
 		partitions := make([]kmsg.OffsetForLeaderEpochResponseTopicPartition, len(t.Partitions))

@@ -7,7 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/server/internal/coordinator"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
 )
 
@@ -46,8 +46,8 @@ func txnOffsetCommit(s *session, r *kmsg.TxnOffsetCommitRequest, a *kmsg.TxnOffs
 		topic := kmsg.TxnOffsetCommitResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
 		for i, p := range t.Partitions {
 			err := cmp.Or(refused, offsets[i].Err)
-			if r.Version < 6 && (errors.Is(err, fault.UnknownGroup) || errors.Is(err, fault.StaleEpoch)) {
-				err = fault.IllegalGeneration
+			if r.Version < 6 && (errors.Is(err, errcode.UnknownGroup) || errors.Is(err, errcode.StaleEpoch)) {
+				err = errcode.IllegalGeneration
 			}
 			topic.Partitions = append(topic.Partitions,
 				kmsg.TxnOffsetCommitResponseTopicPartition{Partition: p.Partition, ErrorCode: abortableCode(err, r.Version >= 4)})

@@ -21,7 +21,7 @@ func describeACLs(s *session, r *kmsg.DescribeACLsRequest, a *kmsg.DescribeACLsR
 		ResourceType: r.ResourceType, ResourceName: r.ResourceName, ResourcePatternType: r.ResourcePatternType,
 		Principal: r.Principal, Host: r.Host, Operation: r.Operation, PermissionType: r.PermissionType,
 	}
-	all, err := s.allACLs(api.RightDescribe)
+	all, err := s.allACLs(api.PermissionDescribe)
 	a.ErrorCode, a.ErrorMessage = codeAndTextOrEmpty(err)
 	found := slices.DeleteFunc(all, func(a acl) bool { return !a.matches(&filter) })
 	for i, f := range found {

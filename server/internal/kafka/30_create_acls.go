@@ -21,7 +21,7 @@ func init() {
 }
 
 func createACLs(s *session, r *kmsg.CreateACLsRequest, a *kmsg.CreateACLsResponse) error {
-	denied := s.checkACLs(api.RightAlter)
+	denied := s.checkACLs(api.PermissionAlter)
 	errs := make([]error, len(r.Creations))
 	var changes []auth.UserChange
 	var failed error
@@ -68,7 +68,7 @@ func checkCreation(c *kmsg.CreateACLsRequestCreation) error {
 
 // grantFor returns the change that creates an ACL. The grant must mean exactly what the client has asked for.
 func grantFor(c *kmsg.CreateACLsRequestCreation) (m auth.UserChange, err error) {
-	g := api.Grant{Right: api.Right(max(slices.Index(aclOperations, c.Operation), 0)), Pattern: resourcePrefixes[c.ResourceType] + c.ResourceName}
+	g := api.Grant{Permission: api.Permission(max(slices.Index(aclOperations, c.Operation), 0)), Pattern: resourcePrefixes[c.ResourceType] + c.ResourceName}
 	if c.ResourcePatternType == kmsg.ACLResourcePatternTypePrefixed {
 		g.Pattern += "*"
 	}
@@ -81,7 +81,7 @@ func grantFor(c *kmsg.CreateACLsRequestCreation) (m auth.UserChange, err error) 
 		refused = "for the host " + c.Host
 	case a.Principal != c.Principal:
 		refused = "for the principal " + c.Principal
-	case g.Right == 0:
+	case g.Permission == 0:
 		refused = "for the operation " + c.Operation.String()
 	case a.ResourceType != c.ResourceType || a.ResourcePatternType != c.ResourcePatternType:
 		refused = fmt.Sprintf("on %s %q", c.ResourceType, c.ResourceName)

@@ -16,7 +16,7 @@ func init() {
 }
 
 func deleteACLs(s *session, r *kmsg.DeleteACLsRequest, a *kmsg.DeleteACLsResponse) error {
-	all, err := s.allACLs(api.RightAlter)
+	all, err := s.allACLs(api.PermissionAlter)
 	a.Results = make([]kmsg.DeleteACLsResponseResult, len(r.Filters))
 	var changes []auth.UserChange
 	for i := range r.Filters {

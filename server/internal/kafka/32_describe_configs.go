@@ -7,7 +7,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // DescribeConfigs returns the settings of topics, groups and this node. Right: describe-configs on the topic, group or cluster.
@@ -78,7 +78,7 @@ func (s *session) resourceConfigs(r configResource, b *brokers, node []config) (
 		}
 		return configs, err
 	}
-	switch err := s.checkResource(r, api.RightDescribeConfigs, b); {
+	switch err := s.checkResource(r, api.PermissionDescribeConfigs, b); {
 	case err != nil:
 		return nil, err
 	case r.kind == kmsg.ConfigResourceTypeGroupConfig:
@@ -109,23 +109,23 @@ type configResource struct {
 }
 
 // checkResource checks the name of a resource other than a topic, and that the caller has a right on it.
-func (s *session) checkResource(r configResource, right api.Right, b *brokers) error {
+func (s *session) checkResource(r configResource, right api.Permission, b *brokers) error {
 	err := s.caller.CheckCluster(right)
 	switch r.kind {
 	case kmsg.ConfigResourceTypeBroker, kmsg.ConfigResourceTypeBrokerLogger:
 		wholeCluster := r.name == "" && r.kind == kmsg.ConfigResourceTypeBroker
 		if err == nil && !wholeCluster && !b.isSelf(r.name) {
-			return fault.New(fault.InvalidRequest, "node %q: this is node %d, and each node answers only for itself", r.name, b.self)
+			return errcode.New(errcode.InvalidRequest, "node %q: this is node %d, and each node answers only for itself", r.name, b.self)
 		}
 		return err
 	case kmsg.ConfigResourceTypeGroupConfig:
 		err = s.caller.CheckGroup(right, r.name)
 	case kmsg.ConfigResourceTypeClientMetrics:
 	default:
-		return fault.New(fault.InvalidRequest, "unknown type of resource %d", r.kind)
+		return errcode.New(errcode.InvalidRequest, "unknown type of resource %d", r.kind)
 	}
 	if err == nil && r.name == "" {
-		return fault.New(fault.InvalidRequest, "the name of the resource is empty")
+		return errcode.New(errcode.InvalidRequest, "the name of the resource is empty")
 	}
 	return err
 }

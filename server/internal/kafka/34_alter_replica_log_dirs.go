@@ -21,7 +21,7 @@ func init() {
 }
 
 func alterLogDirs(s *session, r *kmsg.AlterReplicaLogDirsRequest, a *kmsg.AlterReplicaLogDirsResponse) error {
-	inventory, refused := s.inventory(api.RightAlter)
+	inventory, refused := s.inventory(api.PermissionAlter)
 	var own string
 	if refused == nil {
 		own, _, refused = inventory.Disk()

@@ -8,7 +8,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
@@ -26,7 +26,7 @@ func init() {
 const sizeMemory = 120
 
 func describeLogDirs(s *session, r *kmsg.DescribeLogDirsRequest, a *kmsg.DescribeLogDirsResponse) error {
-	inventory, err := s.inventory(api.RightDescribe)
+	inventory, err := s.inventory(api.PermissionDescribe)
 	if err != nil {
 		a.ErrorCode = code(err)
 		return nil
@@ -54,7 +54,7 @@ func describeLogDirs(s *session, r *kmsg.DescribeLogDirsRequest, a *kmsg.Describ
 		if r.Topics != nil && wanted[t.Name] == nil {
 			continue
 		}
-		if err := s.Meter.Take(min(topicMemory+limit.TextFactor*len(t.Name)+len(t.Partitions)*sizeMemory, s.Meter.Room())); err != nil {
+		if err := s.Meter.Take(min(topicMemory+limit.TextFactor*len(t.Name)+len(t.Partitions)*sizeMemory, s.Meter.FreeSpace())); err != nil {
 			return err
 		}
 		sizes, err := partitionSizes(inventory, t, wanted[t.Name])
@@ -75,7 +75,7 @@ func partitionSizes(v *broker.Inventory, t broker.Topic, wanted map[int32]bool) 
 			continue
 		}
 		switch size, err := v.Size(t, i); {
-		case errors.Is(err, fault.UnknownTopic): // it was just deleted
+		case errors.Is(err, errcode.UnknownTopic): // it was just deleted
 			return nil, nil
 		case err != nil:
 			return nil, err

@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/server/internal/conn"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // SASLAuthenticate carries a message of a login. Right: none.
@@ -17,7 +17,7 @@ import (
 //   - After a failed login, the connection ends.
 //   - If the server is overloaded, it ends without an answer: clients retry after a lost connection, but not after a failed login.
 func init() {
-	register(requestType{key: kmsg.SASLAuthenticate, min: 0, max: 2, answer: saslAuthenticate, beforeLogin: true, layout: []field{blob}})
+	register(requestType{key: kmsg.SASLAuthenticate, min: 0, max: 2, answer: saslAuthenticate, beforeAuth: true, layout: []field{blob}})
 }
 
 func saslAuthenticate(s *session, r kmsg.Request) error {
@@ -31,7 +31,7 @@ func saslAuthenticate(s *session, r kmsg.Request) error {
 		return nil
 	}
 	answer, err := s.saslStep(string(r.(*kmsg.SASLAuthenticateRequest).SASLAuthBytes))
-	if errors.Is(err, fault.Overloaded) {
+	if errors.Is(err, errcode.Overloaded) {
 		return err
 	}
 	a.SASLAuthBytes = []byte(answer)
@@ -53,14 +53,14 @@ func (s *session) saslBare() error {
 func (s *session) saslStep(message string) (answer string, err error) {
 	more := false
 	switch fields := strings.SplitN(message, "\x00", 3); {
-	case len(message) > conn.GuestFrame:
-		err = conn.ErrLogin
+	case len(message) > conn.MaxUnauthenticatedFrame:
+		err = conn.ErrAuth
 	case s.sasl.scram != 0:
-		answer, more, err = s.LoginSCRAM(s.sasl.scram, message)
+		answer, more, err = s.AuthSCRAM(s.sasl.scram, message)
 	case len(fields) == 3 && (fields[0] == "" || fields[0] == fields[1]):
-		err = s.LoginPlain(fields[1], fields[2])
+		err = s.AuthPlain(fields[1], fields[2])
 	default:
-		err = conn.ErrLogin
+		err = conn.ErrAuth
 	}
 	if !more {
 		s.sasl.done, s.sasl.bare = true, false

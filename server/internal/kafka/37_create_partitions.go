@@ -11,7 +11,7 @@ import (
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // CreatePartitions adds partitions to topics. Right: alter on each topic.
@@ -43,7 +43,7 @@ func createPartitions(s *session, r *kmsg.CreatePartitionsRequest, a *kmsg.Creat
 	for i := range changes {
 		out := kmsg.CreatePartitionsResponseTopic{Topic: changes[i].Name}
 		out.ErrorCode, out.ErrorMessage = changeError(changes[i].Err)
-		if errors.Is(changes[i].Err, fault.UnknownTopic) {
+		if errors.Is(changes[i].Err, errcode.UnknownTopic) {
 			out.ErrorMessage = nil
 		}
 		a.Topics = append(a.Topics, out)
@@ -56,7 +56,7 @@ func (b *brokers) checkGrowth(in *kmsg.CreatePartitionsRequestTopic, partitions 
 	more := int(in.Count) - partitions
 	switch {
 	case more <= 0:
-		return fault.New(fault.InvalidPartitions, "%s: the topic has %d, and can only grow", units.Count(in.Count, "partition"), partitions)
+		return errcode.New(errcode.InvalidPartitions, "%s: the topic has %d, and can only grow", units.Count(in.Count, "partition"), partitions)
 	case in.Assignment != nil && len(in.Assignment) != more:
 		return fmt.Errorf("%w: it is for %s, but the request adds %d", kerr.InvalidReplicaAssignment, units.Count(len(in.Assignment), "partition"), more)
 	}

@@ -29,7 +29,7 @@ const (
 )
 
 func electLeaders(s *session, r *kmsg.ElectLeadersRequest, a *kmsg.ElectLeadersResponse) error {
-	inventory, refused := s.inventory(api.RightAlter)
+	inventory, refused := s.inventory(api.PermissionAlter)
 	empty := r.Topics != nil && len(r.Topics) == 0
 	if refused == nil && !empty && r.ElectionType != preferredElection && r.ElectionType != uncleanElection {
 		refused = fmt.Errorf("%w: type of election %d: must be 0 or 1", kerr.InvalidRequest, r.ElectionType)
@@ -71,7 +71,7 @@ func electAll(s *session, inventory *broker.Inventory, outcome *kerr.Error, a *k
 		if outcome == kerr.ElectionNotNeeded {
 			t.Partitions = nil
 		}
-		if err := s.Meter.Take(min(metadataMemory(t.Name, len(t.Partitions)), s.Meter.Room())); err != nil {
+		if err := s.Meter.Take(min(metadataMemory(t.Name, len(t.Partitions)), s.Meter.FreeSpace())); err != nil {
 			return err
 		}
 		out := kmsg.ElectLeadersResponseTopic{Topic: t.Name}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // IncrementalAlterConfigs changes some settings of topics and groups. Right: alter-configs on each resource. See alterConfigs for the rules.
@@ -56,9 +56,9 @@ func (a *alteration) add(name string, kafkaOp kmsg.IncrementalAlterConfigOp, val
 	switch {
 	case a.invalid != nil:
 	case !known:
-		a.invalid = fault.New(fault.InvalidRequest, "%s: unknown operation %d", name, kafkaOp)
+		a.invalid = errcode.New(errcode.InvalidRequest, "%s: unknown operation %d", name, kafkaOp)
 	case value == nil && op != broker.UnsetSetting:
-		a.invalid = fault.New(fault.InvalidRequest, "%s: the value is null", name)
+		a.invalid = errcode.New(errcode.InvalidRequest, "%s: the value is null", name)
 	default:
 		a.settings = append(a.settings, broker.SettingChange{Name: name, Value: orEmpty(value), Op: op})
 	}
@@ -77,17 +77,17 @@ func (s *session) alterConfigs(all []alteration, dryRun bool) []error {
 		different, _ := withoutRepeats(a.settings, func(c *broker.SettingChange) string { return c.Name })
 		switch {
 		case repeated[a.configResource]:
-			errs[i] = fault.New(fault.InvalidRequest, "the request names this resource more than once")
+			errs[i] = errcode.New(errcode.InvalidRequest, "the request names this resource more than once")
 		case a.invalid != nil:
 			errs[i] = a.invalid
 		case len(different) < len(a.settings):
-			errs[i] = fault.New(fault.InvalidRequest, "the request names a setting of this resource more than once")
+			errs[i] = errcode.New(errcode.InvalidRequest, "the request names a setting of this resource more than once")
 		case a.kind == kmsg.ConfigResourceTypeGroupConfig:
 			errs[i] = s.alterGroup(a, &b, dryRun)
 		case a.kind != kmsg.ConfigResourceTypeTopic:
 			errs[i] = s.checkUnchanged(a, &b)
 		case a.name == "":
-			errs[i] = fault.New(fault.InvalidRequest, "the name of the topic is empty")
+			errs[i] = errcode.New(errcode.InvalidRequest, "the name of the topic is empty")
 		default:
 			settings := slices.DeleteFunc(a.settings, removesUnknown)
 			changes = append(changes, broker.Change{Op: api.AlterTopic, Name: a.name, Settings: settings, Replace: a.replace})
@@ -103,7 +103,7 @@ func (s *session) alterConfigs(all []alteration, dryRun bool) []error {
 
 // alterGroup changes the settings of a group.
 func (s *session) alterGroup(a *alteration, b *brokers, dryRun bool) error {
-	if err := s.checkResource(a.configResource, api.RightAlterConfigs, b); err != nil {
+	if err := s.checkResource(a.configResource, api.PermissionAlterConfigs, b); err != nil {
 		return err
 	}
 	change := api.GroupChange{Group: a.name, Settings: map[string]*string{}, Replace: a.replace, DryRun: dryRun}
@@ -114,7 +114,7 @@ func (s *session) alterGroup(a *alteration, b *brokers, dryRun bool) error {
 		case broker.UnsetSetting:
 			change.Settings[c.Name] = nil
 		default:
-			return fault.New(fault.InvalidSetting, "%s: no setting of a group is a list", c.Name)
+			return errcode.New(errcode.InvalidSetting, "%s: no setting of a group is a list", c.Name)
 		}
 	}
 	_, err := broker.Call(&s.caller, api.AlterGroup, change)
@@ -135,20 +135,20 @@ var idleNodeSettings = []string{
 // checkUnchanged accepts an alteration of a resource other than a topic or a group if nothing needs to happen. Kafka's tool for reassignments,
 // for example, sets and removes limits for the traffic between nodes.
 func (s *session) checkUnchanged(a *alteration, b *brokers) error {
-	if err := s.checkResource(a.configResource, api.RightAlterConfigs, b); err != nil {
+	if err := s.checkResource(a.configResource, api.PermissionAlterConfigs, b); err != nil {
 		return err
 	}
 	if a.kind == kmsg.ConfigResourceTypeBrokerLogger && a.replace {
-		return fault.New(fault.InvalidRequest, "this request is not for loggers")
+		return errcode.New(errcode.InvalidRequest, "this request is not for loggers")
 	}
 	for _, c := range a.settings {
 		idle := slices.ContainsFunc(idleNodeSettings, func(start string) bool { return strings.HasPrefix(c.Name, start) })
 		switch {
 		case c.Op == broker.UnsetSetting, a.kind == kmsg.ConfigResourceTypeBroker && idle:
 		case a.kind == kmsg.ConfigResourceTypeBroker, a.kind == kmsg.ConfigResourceTypeBrokerLogger:
-			return fault.New(fault.InvalidRequest, "%s cannot change while the node runs: set a flag of zue-server, or change a topic", c.Name)
+			return errcode.New(errcode.InvalidRequest, "%s cannot change while the node runs: set a flag of zue-server, or change a topic", c.Name)
 		default:
-			return fault.New(fault.InvalidSetting, "unknown setting %q: only topics and groups have settings that clients can change", c.Name)
+			return errcode.New(errcode.InvalidSetting, "unknown setting %q: only topics and groups have settings that clients can change", c.Name)
 		}
 	}
 	return nil

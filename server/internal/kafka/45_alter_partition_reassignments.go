@@ -21,7 +21,7 @@ func init() {
 }
 
 func alterReassignments(s *session, r *kmsg.AlterPartitionAssignmentsRequest, a *kmsg.AlterPartitionAssignmentsResponse) error {
-	inventory, refused := s.inventory(api.RightAlter)
+	inventory, refused := s.inventory(api.PermissionAlter)
 	a.ErrorCode, a.ErrorMessage = codeAndText(refused)
 	a.AllowReplicationFactorChange = r.AllowReplicationFactorChange || refused != nil || len(r.Topics) == 0
 	if refused == nil && len(r.Topics) == 0 {

@@ -17,7 +17,7 @@ func init() {
 }
 
 func listReassignments(s *session, r *kmsg.ListPartitionReassignmentsRequest, a *kmsg.ListPartitionReassignmentsResponse) error {
-	a.ErrorCode, a.ErrorMessage = codeAndText(s.caller.CheckCluster(api.RightDescribe))
+	a.ErrorCode, a.ErrorMessage = codeAndText(s.caller.CheckCluster(api.PermissionDescribe))
 	if a.ErrorCode == 0 {
 		return nil
 	}

@@ -20,7 +20,7 @@ func init() {
 }
 
 func describeClientQuotas(s *session, r *kmsg.DescribeClientQuotasRequest, a *kmsg.DescribeClientQuotasResponse) error {
-	a.ErrorCode, a.ErrorMessage = codeAndTextOrEmpty(cmp.Or(s.caller.CheckCluster(api.RightDescribeConfigs), checkQuotaFilter(r.Components)))
+	a.ErrorCode, a.ErrorMessage = codeAndTextOrEmpty(cmp.Or(s.caller.CheckCluster(api.PermissionDescribeConfigs), checkQuotaFilter(r.Components)))
 	if a.ErrorCode == 0 {
 		a.Entries = []kmsg.DescribeClientQuotasResponseEntry{}
 	}

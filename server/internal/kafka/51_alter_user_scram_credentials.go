@@ -13,7 +13,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/server/internal/auth"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // AlterUserSCRAMCredentials sets and deletes the passwords of users, for one mechanism each. Right: alter on the cluster.
@@ -29,7 +29,7 @@ func init() {
 
 func alterCredentials(s *session, r *kmsg.AlterUserSCRAMCredentialsRequest, a *kmsg.AlterUserSCRAMCredentialsResponse) error {
 	users, denied := s.usersWithPasswords()
-	denied = cmp.Or(s.caller.CheckCluster(api.RightAlter), denied)
+	denied = cmp.Or(s.caller.CheckCluster(api.PermissionAlter), denied)
 	var changes []auth.UserChange
 	errs := map[string]error{}
 	add := func(m auth.UserChange) {
@@ -50,7 +50,7 @@ func alterCredentials(s *session, r *kmsg.AlterUserSCRAMCredentialsRequest, a *k
 		add(auth.UserChange{Op: auth.UserSetCredentials, Name: u.Name, Mechanism: c.Mechanism, Credentials: []scram.Credential{c}})
 	}
 	failed := s.changeUsers(slices.DeleteFunc(changes, func(m auth.UserChange) bool { return errs[m.Name] != nil }))
-	if errors.Is(failed, fault.Unauthenticated) { // clients would blame their login
+	if errors.Is(failed, errcode.Unauthenticated) { // clients would blame their login
 		failed = fmt.Errorf("%w: %v", kerr.ClusterAuthorizationFailed, failed)
 	}
 	for _, name := range slices.Sorted(maps.Keys(errs)) {

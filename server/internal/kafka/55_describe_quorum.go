@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // DescribeQuorum describes the voters and learners, as the leader knows them. Right: describe on the cluster.
@@ -26,7 +26,7 @@ type replicaState = kmsg.DescribeQuorumResponseTopicPartitionReplicaState
 
 func describeQuorum(s *session, r *kmsg.DescribeQuorumRequest, a *kmsg.DescribeQuorumResponse) error {
 	q, err := s.caller.Quorum()
-	if errors.Is(err, fault.ClusterForbidden) {
+	if errors.Is(err, errcode.ClusterForbidden) {
 		a.ErrorCode, a.ErrorMessage = codeAndText(err)
 		return nil
 	}

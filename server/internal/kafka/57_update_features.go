@@ -28,7 +28,7 @@ const (
 )
 
 func updateFeatures(s *session, r *kmsg.UpdateFeaturesRequest, a *kmsg.UpdateFeaturesResponse) error {
-	err := s.caller.CheckCluster(api.RightAlter)
+	err := s.caller.CheckCluster(api.PermissionAlter)
 	seen := map[string]bool{}
 	for i := len(r.FeatureUpdates) - 1; i >= 0 && err == nil; i-- {
 		if u := &r.FeatureUpdates[i]; !seen[u.Feature] {

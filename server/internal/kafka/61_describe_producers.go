@@ -7,7 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // DescribeProducers lists the idempotent producers that partitions remember. Right: read on each topic.
@@ -19,7 +19,7 @@ func init() {
 }
 
 func describeProducers(s *session, r *kmsg.DescribeProducersRequest, a *kmsg.DescribeProducersResponse) error {
-	_, stale := s.caller.Barrier(0)
+	_, stale := s.caller.ReadIndex(0)
 	var asked []broker.PartitionRef
 	for _, t := range r.Topics {
 		for _, index := range t.Partitions {
@@ -37,7 +37,7 @@ func describeProducers(s *session, r *kmsg.DescribeProducersRequest, a *kmsg.Des
 			out := kmsg.DescribeProducersResponseTopicPartition{Partition: index}
 			err := cmp.Or(stale, broker.CheckName(t.Topic), found[i].Err)
 			out.ErrorCode, out.ErrorMessage = codeAndText(err)
-			if topicErr == nil && errors.Is(err, fault.UnknownTopic) { // Kafka explains only an unknown topic
+			if topicErr == nil && errors.Is(err, errcode.UnknownTopic) { // Kafka explains only an unknown topic
 				out.ErrorMessage = nil
 			}
 			if err == nil {

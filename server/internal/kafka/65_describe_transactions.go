@@ -35,7 +35,7 @@ func (s *session) transactionTopics(d *txn.Description) (topics []kmsg.DescribeT
 			found.add(topic, index, index)
 		}
 	}
-	if d.WithOffsets && s.caller.May(api.RightDescribe, wire.OffsetsTopic) {
+	if d.WithOffsets && s.caller.Allows(api.PermissionDescribe, wire.OffsetsTopic) {
 		found.add(wire.OffsetsTopic, 0, 0)
 	}
 	for _, t := range found.topics {

@@ -6,7 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/txn"
 )
@@ -50,7 +50,7 @@ func listTransactions(s *session, r *kmsg.ListTransactionsRequest, a *kmsg.ListT
 		s.Meter.Yield()
 		return expression == "" || pattern.Matches(d.ID)
 	})
-	if errors.Is(err, fault.NotCoordinator) {
+	if errors.Is(err, errcode.NotCoordinator) {
 		a.ErrorCode = s.codeWithoutList()
 		return nil
 	}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/zue-log/zue/server/internal/assignor"
 	"github.com/zue-log/zue/server/internal/coordinator"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/limit"
 )
@@ -38,7 +38,7 @@ func consumerGroupDescribe(s *session, r *kmsg.ConsumerGroupDescribeRequest, a *
 		case d.Err != nil:
 			out.ErrorCode = code(d.Err)
 		case d.Name == "":
-			out.ErrorCode = code(fault.InvalidGroup)
+			out.ErrorCode = code(errcode.InvalidGroup)
 		case d.State == groups.Dead || d.Kind != groups.Consumer: // Java shows the text if DescribeGroups finds no group either
 			out.ErrorCode, out.ErrorMessage = codeAndText(d.NotFound(groups.Consumer))
 		default:

@@ -27,7 +27,7 @@ var resourceTypes = []kmsg.ConfigResourceType{
 }
 
 func listConfigResources(s *session, r *kmsg.ListConfigResourcesRequest, a *kmsg.ListConfigResourcesResponse) error {
-	inventory, err := s.inventory(api.RightDescribeConfigs)
+	inventory, err := s.inventory(api.PermissionDescribeConfigs)
 	unknown := func(kind int8) bool { return !slices.Contains(resourceTypes, kmsg.ConfigResourceType(kind)) }
 	if err == nil && slices.ContainsFunc(r.ResourceTypes, unknown) {
 		err = kerr.UnsupportedVersion
@@ -71,7 +71,7 @@ func listConfigResources(s *session, r *kmsg.ListConfigResourcesRequest, a *kmsg
 	for t := range inventory.Topics() {
 		size += resourceMemory + limit.TextFactor*len(t.Name)
 	}
-	if err := s.Meter.Take(min(size, s.Meter.Room())); err != nil { // --max-partitions bounds the answer, too
+	if err := s.Meter.Take(min(size, s.Meter.FreeSpace())); err != nil { // --max-partitions bounds the answer, too
 		return err
 	}
 	for t := range inventory.Topics() {

@@ -10,7 +10,7 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // DescribeTopicPartitions describes some or all topics, in pages that are sorted by name. Right: describe on each topic.
@@ -54,7 +54,7 @@ func describeTopicPartitions(s *session, r *kmsg.DescribeTopicPartitionsRequest,
 	for name := range namesFrom(c, names, from.topic) {
 		t, err := lookUpTopic(c, name)
 		out, first := newDescribedTopic(name, err), int32(0)
-		if errors.Is(err, fault.TopicForbidden) {
+		if errors.Is(err, errcode.TopicForbidden) {
 			a.Topics = append(a.Topics, out)
 			continue
 		}

@@ -5,7 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
 )
 
@@ -26,7 +26,7 @@ func shareGroupDescribe(s *session, r *kmsg.ShareGroupDescribeRequest, a *kmsg.S
 		case d.Err != nil:
 			out.ErrorCode = code(d.Err)
 		case d.Name == "":
-			out.ErrorCode = code(fault.InvalidGroup)
+			out.ErrorCode = code(errcode.InvalidGroup)
 		case d.Kind != groups.Share:
 			out.ErrorCode, out.ErrorMessage = codeAndText(d.NotFound(groups.Share))
 		default:
@@ -52,7 +52,7 @@ func (s *session) describeShares(d *groups.Description, out *kmsg.ShareGroupDesc
 		}
 		for _, assigned := range m.Share.Assigned {
 			t, unknown := s.caller.TopicByID(assigned.ID)
-			if errors.Is(unknown, fault.TopicForbidden) {
+			if errors.Is(unknown, errcode.TopicForbidden) {
 				out.ErrorCode, out.ErrorMessage = code(unknown), new(hiddenTopics)
 				return nil
 			}

@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/server/internal/coordinator"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
@@ -86,9 +86,9 @@ func (s *session) updateShareSession(r *kmsg.ShareFetchRequest, named []sharePar
 	}
 	switch {
 	case r.IsRenewAck && (r.MaxBytes != 0 || r.MinBytes != 0 || r.MaxRecords != 0 || r.MaxWaitMillis != 0):
-		return nil, fault.New(fault.InvalidRequest, "maxBytes, minBytes, maxRecords and maxWaitMs must be set to 0 if isRenewAck is true.")
+		return nil, errcode.New(errcode.InvalidRequest, "maxBytes, minBytes, maxRecords and maxWaitMs must be set to 0 if isRenewAck is true.")
 	case r.ShareSessionEpoch == openEpoch && hasAcks:
-		return nil, fault.New(fault.InvalidRequest, "the first request of a share session cannot have acknowledgements")
+		return nil, errcode.New(errcode.InvalidRequest, "the first request of a share session cannot have acknowledgements")
 	case r.ShareSessionEpoch == openEpoch:
 		s.openShareSession(*r.GroupID, *r.MemberID)
 		return s.changeShareSession(named, nil)

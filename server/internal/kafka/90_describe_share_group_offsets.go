@@ -7,7 +7,7 @@ import (
 
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/coordinator"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
@@ -64,7 +64,7 @@ func (s *session) describeQueues(queues []coordinator.Queue) (topics []kmsg.Desc
 		if q.Exists {
 			p.StartOffset, p.LeaderEpoch, p.Lag = int64(q.Start), s.caller.Epoch(), int64(q.Backlog)
 		}
-		if !errors.Is(q.Err, fault.UnknownTopic) {
+		if !errors.Is(q.Err, errcode.UnknownTopic) {
 			p.ErrorCode, p.ErrorMessage = codeAndText(q.Err)
 		}
 		last := &topics[len(topics)-1]

@@ -37,7 +37,7 @@ type acl struct {
 func newACL(user string, g api.Grant) acl {
 	g.ACL = true
 	a := acl{user: user, grant: g}
-	a.Principal, a.Host, a.Operation, a.PermissionType = principalPrefix+user, "*", aclOperations[g.Right], kmsg.ACLPermissionTypeAllow
+	a.Principal, a.Host, a.Operation, a.PermissionType = principalPrefix+user, "*", aclOperations[g.Permission], kmsg.ACLPermissionTypeAllow
 	a.ResourceType, a.ResourceName, a.ResourcePatternType = kmsg.ACLResourceTypeTopic, g.Pattern, kmsg.ACLResourcePatternTypeLiteral
 	for resource, prefix := range resourcePrefixes {
 		if name, ok := strings.CutPrefix(g.Pattern, prefix); ok {
@@ -92,7 +92,7 @@ func beyondKafka(r kmsg.ACLResourceType, p kmsg.ACLResourcePatternType, o kmsg.A
 }
 
 // checkACLs returns an error unless the cluster has ACLs, and the client has a right on the cluster.
-func (s *session) checkACLs(right api.Right) error {
+func (s *session) checkACLs(right api.Permission) error {
 	if s.Identity.Name == "" {
 		return fmt.Errorf("%w: the cluster has no users", kerr.SecurityDisabled)
 	}
@@ -101,17 +101,17 @@ func (s *session) checkACLs(right api.Right) error {
 
 // users catches up, because clients ask any node, and returns all users. It needs the right describe on the cluster.
 func (s *session) users() ([]*auth.User, error) {
-	if err := s.caller.CheckCluster(api.RightDescribe); err != nil {
+	if err := s.caller.CheckCluster(api.PermissionDescribe); err != nil {
 		return nil, err
 	}
-	if _, err := s.caller.Barrier(0); err != nil {
+	if _, err := s.caller.ReadIndex(0); err != nil {
 		return nil, fmt.Errorf("%w: %v", kerr.RequestTimedOut, err)
 	}
 	return s.caller.AllUsers()
 }
 
 // allACLs returns all ACLs, sorted by their resources, if the client has a right on the cluster.
-func (s *session) allACLs(right api.Right) (all []acl, err error) {
+func (s *session) allACLs(right api.Permission) (all []acl, err error) {
 	if err := s.checkACLs(right); err != nil {
 		return nil, err
 	}

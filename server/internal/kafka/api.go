@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // requestType describes one type of request. Its file registers it.
@@ -21,9 +21,9 @@ type requestType struct {
 	// answer answers a request. An error ends the connection.
 	answer func(*session, kmsg.Request) error
 
-	beforeLogin bool // clients that need a login may send it without one
-	pipelined   bool // it does not wait for the answers to earlier appends
-	streaming   bool // the client's next request usually follows at once
+	beforeAuth bool // clients that need a login may send it without one
+	pipelined  bool // it does not wait for the answers to earlier appends
+	streaming  bool // the client's next request usually follows at once
 }
 
 // apis has the supported requests. It does not change after the start of the program.
@@ -45,69 +45,69 @@ func reply[R kmsg.Request, A kmsg.Response](fill func(*session, R, A) error) fun
 }
 
 // codes has Kafka's error for each kind of fault. All other kinds are KAFKA_STORAGE_ERROR.
-var codes = map[fault.Kind]*kerr.Error{
-	fault.QuorumFailed:       kerr.NotLeaderForPartition,
-	fault.Timeout:            kerr.RequestTimedOut,
-	fault.NotLeader:          kerr.NotLeaderForPartition,
-	fault.NotEnoughReplicas:  kerr.NotEnoughReplicas,
-	fault.Overloaded:         kerr.RequestTimedOut,
-	fault.InvalidRequest:     kerr.InvalidRequest,
-	fault.InvalidPattern:     kerr.InvalidRegularExpression,
-	fault.InvalidRecord:      kerr.InvalidRecord,
-	fault.Importing:          kerr.PolicyViolation,
-	fault.NoKey:              kerr.InvalidRecord,
-	fault.InvalidTimestamp:   kerr.InvalidTimestamp,
-	fault.Checksum:           kerr.CorruptMessage,
-	fault.TooLarge:           kerr.MessageTooLarge,
-	fault.OutOfRange:         kerr.OffsetOutOfRange,
-	fault.UnknownTopic:       kerr.UnknownTopicOrPartition,
-	fault.UnknownTopicID:     kerr.UnknownTopicID,
-	fault.FencedEpoch:        kerr.FencedLeaderEpoch,
-	fault.UnknownEpoch:       kerr.UnknownLeaderEpoch,
-	fault.TopicExists:        kerr.TopicAlreadyExists,
-	fault.InvalidTopic:       kerr.InvalidTopicException,
-	fault.InvalidPartitions:  kerr.InvalidPartitions,
-	fault.InvalidSetting:     kerr.InvalidConfig,
-	fault.UnknownProducer:    kerr.UnknownProducerID,
-	fault.ProducerFenced:     kerr.InvalidProducerEpoch,
-	fault.SequenceGap:        kerr.OutOfOrderSequenceNumber,
-	fault.DuplicateForgotten: kerr.DuplicateSequenceNumber,
-	fault.Unauthenticated:    kerr.SaslAuthenticationFailed,
-	fault.TopicForbidden:     kerr.TopicAuthorizationFailed,
-	fault.GroupForbidden:     kerr.GroupAuthorizationFailed,
-	fault.ClusterForbidden:   kerr.ClusterAuthorizationFailed,
-	fault.InvalidUser:        kerr.InvalidRequest,
-	fault.UnknownUser:        kerr.InvalidRequest,
+var codes = map[errcode.Kind]*kerr.Error{
+	errcode.QuorumFailed:       kerr.NotLeaderForPartition,
+	errcode.Timeout:            kerr.RequestTimedOut,
+	errcode.NotLeader:          kerr.NotLeaderForPartition,
+	errcode.NotEnoughReplicas:  kerr.NotEnoughReplicas,
+	errcode.Overloaded:         kerr.RequestTimedOut,
+	errcode.InvalidRequest:     kerr.InvalidRequest,
+	errcode.InvalidPattern:     kerr.InvalidRegularExpression,
+	errcode.InvalidRecord:      kerr.InvalidRecord,
+	errcode.Importing:          kerr.PolicyViolation,
+	errcode.NoKey:              kerr.InvalidRecord,
+	errcode.InvalidTimestamp:   kerr.InvalidTimestamp,
+	errcode.Checksum:           kerr.CorruptMessage,
+	errcode.TooLarge:           kerr.MessageTooLarge,
+	errcode.OutOfRange:         kerr.OffsetOutOfRange,
+	errcode.UnknownTopic:       kerr.UnknownTopicOrPartition,
+	errcode.UnknownTopicID:     kerr.UnknownTopicID,
+	errcode.FencedEpoch:        kerr.FencedLeaderEpoch,
+	errcode.UnknownEpoch:       kerr.UnknownLeaderEpoch,
+	errcode.TopicExists:        kerr.TopicAlreadyExists,
+	errcode.InvalidTopic:       kerr.InvalidTopicException,
+	errcode.InvalidPartitions:  kerr.InvalidPartitions,
+	errcode.InvalidSetting:     kerr.InvalidConfig,
+	errcode.UnknownProducer:    kerr.UnknownProducerID,
+	errcode.ProducerFenced:     kerr.InvalidProducerEpoch,
+	errcode.SequenceGap:        kerr.OutOfOrderSequenceNumber,
+	errcode.DuplicateForgotten: kerr.DuplicateSequenceNumber,
+	errcode.Unauthenticated:    kerr.SaslAuthenticationFailed,
+	errcode.TopicForbidden:     kerr.TopicAuthorizationFailed,
+	errcode.GroupForbidden:     kerr.GroupAuthorizationFailed,
+	errcode.ClusterForbidden:   kerr.ClusterAuthorizationFailed,
+	errcode.InvalidUser:        kerr.InvalidRequest,
+	errcode.UnknownUser:        kerr.InvalidRequest,
 
-	fault.NotCoordinator:         kerr.NotCoordinator,
-	fault.CoordinatorUnavailable: kerr.CoordinatorNotAvailable,
-	fault.InvalidGroup:           kerr.InvalidGroupID,
-	fault.UnknownGroup:           kerr.GroupIDNotFound,
-	fault.GroupNotEmpty:          kerr.NonEmptyGroup,
-	fault.Subscribed:             kerr.GroupSubscribedToTopic,
-	fault.GroupFull:              kerr.GroupMaxSizeReached,
-	fault.InvalidSession:         kerr.InvalidSessionTimeout,
-	fault.InconsistentProtocol:   kerr.InconsistentGroupProtocol,
-	fault.MemberIDRequired:       kerr.MemberIDRequired,
-	fault.UnknownMember:          kerr.UnknownMemberID,
-	fault.InstanceFenced:         kerr.FencedInstanceID,
-	fault.IllegalGeneration:      kerr.IllegalGeneration,
-	fault.Rebalancing:            kerr.RebalanceInProgress,
-	fault.MemberFenced:           kerr.FencedMemberEpoch,
-	fault.StaleEpoch:             kerr.StaleMemberEpoch,
-	fault.InstanceInUse:          kerr.UnreleasedInstanceID,
-	fault.UnknownAssignor:        kerr.UnsupportedAssignor,
-	fault.MetadataTooLarge:       kerr.OffsetMetadataTooLarge,
-	fault.CommitTooLarge:         kerr.InvalidCommitOffsetSize,
-	fault.NotLocked:              kerr.InvalidRecordState,
+	errcode.NotCoordinator:         kerr.NotCoordinator,
+	errcode.CoordinatorUnavailable: kerr.CoordinatorNotAvailable,
+	errcode.InvalidGroup:           kerr.InvalidGroupID,
+	errcode.UnknownGroup:           kerr.GroupIDNotFound,
+	errcode.GroupNotEmpty:          kerr.NonEmptyGroup,
+	errcode.Subscribed:             kerr.GroupSubscribedToTopic,
+	errcode.GroupFull:              kerr.GroupMaxSizeReached,
+	errcode.InvalidSession:         kerr.InvalidSessionTimeout,
+	errcode.InconsistentProtocol:   kerr.InconsistentGroupProtocol,
+	errcode.MemberIDRequired:       kerr.MemberIDRequired,
+	errcode.UnknownMember:          kerr.UnknownMemberID,
+	errcode.InstanceFenced:         kerr.FencedInstanceID,
+	errcode.IllegalGeneration:      kerr.IllegalGeneration,
+	errcode.Rebalancing:            kerr.RebalanceInProgress,
+	errcode.MemberFenced:           kerr.FencedMemberEpoch,
+	errcode.StaleEpoch:             kerr.StaleMemberEpoch,
+	errcode.InstanceInUse:          kerr.UnreleasedInstanceID,
+	errcode.UnknownAssignor:        kerr.UnsupportedAssignor,
+	errcode.MetadataTooLarge:       kerr.OffsetMetadataTooLarge,
+	errcode.CommitTooLarge:         kerr.InvalidCommitOffsetSize,
+	errcode.NotLocked:              kerr.InvalidRecordState,
 
-	fault.UnknownTransactionalID:    kerr.TransactionalIDNotFound,
-	fault.InvalidTransactionTimeout: kerr.InvalidTransactionTimeout,
-	fault.WrongProducerID:           kerr.InvalidProducerIDMapping,
-	fault.TransactionState:          kerr.InvalidTxnState,
-	fault.NotInTransaction:          kerr.InvalidTxnState,
+	errcode.UnknownTransactionalID:    kerr.TransactionalIDNotFound,
+	errcode.InvalidTransactionTimeout: kerr.InvalidTransactionTimeout,
+	errcode.WrongProducerID:           kerr.InvalidProducerIDMapping,
+	errcode.TransactionState:          kerr.InvalidTxnState,
+	errcode.NotInTransaction:          kerr.InvalidTxnState,
 
-	fault.TransactionalIDForbidden: kerr.TransactionalIDAuthorizationFailed,
+	errcode.TransactionalIDForbidden: kerr.TransactionalIDAuthorizationFailed,
 }
 
 // code returns Kafka's code for a fault, or for an error that wraps one of package kerr. For nil, it returns 0.
@@ -118,7 +118,7 @@ func code(err error) int16 {
 	if own, ok := errors.AsType[*kerr.Error](err); ok {
 		return own.Code
 	}
-	return cmp.Or(codes[fault.Of(err).Kind], kerr.KafkaStorageError).Code
+	return cmp.Or(codes[errcode.Of(err).Kind], kerr.KafkaStorageError).Code
 }
 
 // codeAndText is like code, and also returns the error's text, or nil.
@@ -130,7 +130,7 @@ func codeAndText(err error) (int16, *string) {
 	if own, ok := errors.AsType[*kerr.Error](err); ok { // the client knows the general text of the code
 		text = strings.TrimPrefix(text, own.Error()+": ")
 	}
-	return code(err), new(fault.Shorten(text))
+	return code(err), new(errcode.Shorten(text))
 }
 
 // codeAndTextOrEmpty is like codeAndText, for the answers in which Kafka sends an empty text with success.

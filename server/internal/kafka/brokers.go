@@ -108,7 +108,7 @@ const metadataWait = 4 * time.Second
 // catchUp waits until this node has a leader and all changes of topics. Clients ask any node about a topic that they have
 // just changed, and kafka-go does not retry if the topic or its leader is missing.
 func (s *session) catchUp() {
-	_, _ = s.caller.Barrier(metadataWait) // after an error, the node answers with what it knows
+	_, _ = s.caller.ReadIndex(metadataWait) // after an error, the node answers with what it knows
 }
 
 // isSelf reports whether a text is the number of this node.

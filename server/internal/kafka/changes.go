@@ -8,7 +8,7 @@ import (
 
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // changeError is like codeAndText for a change of a topic. Clients send most of them to the controller, which is the leader.
@@ -21,14 +21,14 @@ func changeError(err error) (int16, *string) {
 
 // codeAndReason is like codeAndText, but as with Kafka there is no text for a missing topic.
 func codeAndReason(err error) (int16, *string) {
-	if errors.Is(err, fault.UnknownTopic) || errors.Is(err, fault.UnknownTopicID) {
+	if errors.Is(err, errcode.UnknownTopic) || errors.Is(err, errcode.UnknownTopicID) {
 		return code(err), nil
 	}
 	return codeAndText(err)
 }
 
 // errRepeated refuses all changes of a topic that a request names more than once.
-var errRepeated = fault.New(fault.InvalidRequest, "the request names this topic more than once")
+var errRepeated = errcode.New(errcode.InvalidRequest, "the request names this topic more than once")
 
 // withoutRepeats returns the first element for each key, and the keys that several elements have.
 func withoutRepeats[T any, K comparable](all []T, key func(*T) K) (first []*T, repeated map[K]bool) {
@@ -56,7 +56,7 @@ func checkPartitions(count int) error {
 // is missing: then changedTopic returns the zero Topic without an error.
 func (s *session) changedTopic(name string) (broker.Topic, error) {
 	t, err := s.caller.Topic(name)
-	if errors.Is(err, fault.UnknownTopic) && s.caller.CaughtUp() {
+	if errors.Is(err, errcode.UnknownTopic) && s.caller.CaughtUp() {
 		return t, err
 	}
 	return t, nil // the change checks the rights

@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // fetchSession remembers the partitions that a client fetches, so that its requests and their answers have only changes
@@ -157,7 +157,7 @@ func (f *fetchSession) news(c *broker.Caller, answer []broker.Fetched, redirecte
 	for i, p := range f.partitions {
 		a := answer[i]
 		p.topic = cmp.Or(a.Ref.Topic(), p.topic)
-		if p.topic != "" && errors.Is(a.Err, fault.UnknownTopicID) { // the topic was deleted during the session
+		if p.topic != "" && errors.Is(a.Err, errcode.UnknownTopicID) { // the topic was deleted during the session
 			_, a.Err = c.Topic(p.topic)
 			a.Err = cmp.Or(a.Err, error(kerr.InconsistentTopicID))
 		}

@@ -58,11 +58,11 @@ func (s *session) longestRequest() int {
 func (s *session) readFrame() error {
 	n := int(binary.BigEndian.Uint32(s.unread))
 	most := s.longestRequest()
-	if s.Guest() {
-		most = conn.GuestFrame
+	if s.Unauthenticated() {
+		most = conn.MaxUnauthenticatedFrame
 	}
 	if n < minRequest && !s.sasl.bare || n > most {
-		if n > most && !s.Guest() { // otherwise more memory would not help
+		if n > most && !s.Unauthenticated() { // otherwise more memory would not help
 			s.Limits().Requests.TooLarge.Add()
 		}
 		return &violation{fmt.Errorf("request of %d bytes: must have %d to %d", n, minRequest, most)}

@@ -10,7 +10,7 @@ import (
 )
 
 // inventory catches up, and returns all partitions if the client has a right on the cluster.
-func (s *session) inventory(right api.Right) (*broker.Inventory, error) {
+func (s *session) inventory(right api.Permission) (*broker.Inventory, error) {
 	s.catchUp()
 	return s.caller.Inventory(right)
 }

@@ -9,44 +9,44 @@ import (
 
 // aclOperations has Kafka's operation for each right.
 var aclOperations = []kmsg.ACLOperation{
-	api.RightDescribe:        kmsg.ACLOperationDescribe,
-	api.RightRead:            kmsg.ACLOperationRead,
-	api.RightWrite:           kmsg.ACLOperationWrite,
-	api.RightAdmin:           kmsg.ACLOperationAll,
-	api.RightCreate:          kmsg.ACLOperationCreate,
-	api.RightDelete:          kmsg.ACLOperationDelete,
-	api.RightAlter:           kmsg.ACLOperationAlter,
-	api.RightDescribeConfigs: kmsg.ACLOperationDescribeConfigs,
-	api.RightAlterConfigs:    kmsg.ACLOperationAlterConfigs,
-	api.RightIdempotentWrite: kmsg.ACLOperationIdempotentWrite,
-	api.RightClusterAction:   kmsg.ACLOperationClusterAction,
+	api.PermissionDescribe:        kmsg.ACLOperationDescribe,
+	api.PermissionRead:            kmsg.ACLOperationRead,
+	api.PermissionWrite:           kmsg.ACLOperationWrite,
+	api.PermissionAdmin:           kmsg.ACLOperationAll,
+	api.PermissionCreate:          kmsg.ACLOperationCreate,
+	api.PermissionDelete:          kmsg.ACLOperationDelete,
+	api.PermissionAlter:           kmsg.ACLOperationAlter,
+	api.PermissionDescribeConfigs: kmsg.ACLOperationDescribeConfigs,
+	api.PermissionAlterConfigs:    kmsg.ACLOperationAlterConfigs,
+	api.PermissionIdempotentWrite: kmsg.ACLOperationIdempotentWrite,
+	api.PermissionClusterAction:   kmsg.ACLOperationClusterAction,
 }
 
 // topicOperations returns the authorized operations of the caller on a topic.
 func topicOperations(c *broker.Caller, topic string) int32 {
-	return operationBits(func(right api.Right) bool { return c.May(right, topic) },
-		api.RightDescribe, api.RightRead, api.RightWrite, api.RightCreate, api.RightDelete, api.RightAlter,
-		api.RightDescribeConfigs, api.RightAlterConfigs)
+	return operationBits(func(right api.Permission) bool { return c.Allows(right, topic) },
+		api.PermissionDescribe, api.PermissionRead, api.PermissionWrite, api.PermissionCreate, api.PermissionDelete, api.PermissionAlter,
+		api.PermissionDescribeConfigs, api.PermissionAlterConfigs)
 }
 
 // groupOperations returns the authorized operations of the caller on a group.
 func groupOperations(c *broker.Caller, group string) int32 {
-	return operationBits(func(right api.Right) bool { return c.MayUseGroup(right, group) },
-		api.RightDescribe, api.RightRead, api.RightDelete, api.RightDescribeConfigs, api.RightAlterConfigs)
+	return operationBits(func(right api.Permission) bool { return c.MayUseGroup(right, group) },
+		api.PermissionDescribe, api.PermissionRead, api.PermissionDelete, api.PermissionDescribeConfigs, api.PermissionAlterConfigs)
 }
 
 // clusterOperations returns the authorized operations of the caller on the cluster. Without the right describe, it sees none.
 func clusterOperations(c *broker.Caller) int32 {
-	if !c.MayUseCluster(api.RightDescribe) {
+	if !c.MayUseCluster(api.PermissionDescribe) {
 		return 0
 	}
-	return operationBits(c.MayUseCluster, api.RightDescribe, api.RightCreate, api.RightAlter,
-		api.RightDescribeConfigs, api.RightAlterConfigs, api.RightIdempotentWrite, api.RightClusterAction)
+	return operationBits(c.MayUseCluster, api.PermissionDescribe, api.PermissionCreate, api.PermissionAlter,
+		api.PermissionDescribeConfigs, api.PermissionAlterConfigs, api.PermissionIdempotentWrite, api.PermissionClusterAction)
 }
 
 // operationBits returns Kafka's bit field of the rights for which may returns true.
-func operationBits(may func(api.Right) bool, rights ...api.Right) (bits int32) {
-	for _, right := range rights {
+func operationBits(may func(api.Permission) bool, permissions ...api.Permission) (bits int32) {
+	for _, right := range permissions {
 		if may(right) {
 			bits |= 1 << aclOperations[right]
 		}

@@ -56,7 +56,7 @@ type session struct {
 	client      string // the name that the client gives itself
 	librdkafka  bool   // the client has named librdkafka, or a binding of it, as its software
 
-	sasl      saslLogin
+	sasl      saslAuth
 	streaming bool     // the session does not expect a long wait: see run
 	longPoll  longPoll // waits for records; without a fetch, the session waits for a request
 
@@ -122,7 +122,7 @@ func (s *session) prepareWait() error {
 
 // handle reads and answers the request whose length has arrived.
 func (s *session) handle() error {
-	s.Meter.TakeTurn()
+	s.Meter.TakeTimeSlice()
 	if err := s.readFrame(); err != nil {
 		return err
 	}
@@ -145,7 +145,7 @@ func (s *session) handle() error {
 		return &violation{fmt.Errorf("%s, version %d: %w", key.Name(), version, err)}
 	}
 	if !a.pipelined {
-		if err := s.AwaitAnswers(); err != nil { // so that the answers are in order, and reads see earlier appends
+		if err := s.AwaitResponses(); err != nil { // so that the answers are in order, and reads see earlier appends
 			return err
 		}
 	}
@@ -161,7 +161,7 @@ func (s *session) decode(a *requestType, version int16) (kmsg.Request, error) {
 	if a == nil || version < a.min || version > a.max {
 		return nil, kerr.UnsupportedVersion
 	}
-	if s.caller.Err != nil && !a.beforeLogin {
+	if s.caller.Err != nil && !a.beforeAuth {
 		return nil, s.caller.Err
 	}
 	r := a.key.Request()
@@ -197,7 +197,7 @@ func (s *session) end(err error) {
 	if s.longPoll.Fetch != nil {
 		s.longPoll.Release()
 	}
-	_ = s.AwaitAnswers() // after an error, nothing more is written
+	_ = s.AwaitResponses() // after an error, nothing more is written
 	switch {
 	case s.Stopped(err):
 		s.Linger()

@@ -87,7 +87,7 @@ func topicConfig(s *broker.Setting) config {
 		name: s.Name, value: s.Value, kind: configTypes[s.Type], source: defaultSource(s), topic: s,
 		doc: cmp.Or(topicSettings[s.Name].doc, "No effect: Zue only stores the value."),
 	}
-	if s.Own {
+	if s.Overridden {
 		c.source = kmsg.ConfigSourceDynamicTopicConfig
 	}
 	return c
@@ -99,7 +99,7 @@ var groupConfigTypes = map[string]kmsg.ConfigType{
 
 func groupConfig(s *api.GroupSetting) config {
 	c := config{name: s.Name, value: s.Value, kind: groupConfigTypes[s.Type], source: kmsg.ConfigSourceDefaultConfig, doc: s.Doc, group: s}
-	if s.Own {
+	if s.Overridden {
 		c.source = kmsg.ConfigSourceGroupConfig
 	}
 	return c

@@ -13,7 +13,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/coordinator"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/share"
 )
 
@@ -55,13 +55,13 @@ func (o *shareSession) memory() int {
 // checkShareSender checks the group and the member that a request names.
 func (s *session) checkShareSender(group, member *string) error {
 	if group == nil {
-		return fault.New(fault.InvalidRequest, "Invalid group id in the request.")
+		return errcode.New(errcode.InvalidRequest, "Invalid group id in the request.")
 	}
-	if err := s.caller.CheckGroup(api.RightRead, *group); err != nil {
+	if err := s.caller.CheckGroup(api.PermissionRead, *group); err != nil {
 		return err
 	}
 	if id := orEmpty(member); id == "" || len(id) > share.MaxMemberID {
-		return fault.New(fault.InvalidRequest, "Invalid member id in the request.")
+		return errcode.New(errcode.InvalidRequest, "Invalid member id in the request.")
 	}
 	return nil
 }
@@ -172,11 +172,11 @@ func (b *ackBatch) check(earlier []share.Ack, mayRenew bool) error {
 	}
 	switch {
 	case b.first < from || b.first > b.last || b.last == math.MaxInt64:
-		return fault.New(fault.InvalidRequest, "the offsets of the acknowledgements must ascend")
+		return errcode.New(errcode.InvalidRequest, "the offsets of the acknowledgements must ascend")
 	case len(b.types) != 1 && int64(len(b.types)) != b.last-b.first+1:
-		return fault.New(fault.InvalidRequest, "an acknowledgement must have one type, or one for each offset")
+		return errcode.New(errcode.InvalidRequest, "an acknowledgement must have one type, or one for each offset")
 	case slices.Min(b.types) < 0 || slices.Max(b.types) > highest:
-		return fault.New(fault.InvalidRequest, "the type of an acknowledgement must be from 0 to %d in this request", highest)
+		return errcode.New(errcode.InvalidRequest, "the type of an acknowledgement must be from 0 to %d in this request", highest)
 	}
 	return nil
 }
@@ -200,8 +200,8 @@ func (b *ackBatch) appendTo(list []share.Ack) []share.Ack {
 func shareCode(err error) (int16, *string) {
 	errorCode, text := codeAndText(err)
 	switch {
-	case err == nil, errors.Is(err, fault.NotLocked), errors.Is(err, fault.InvalidRequest), errors.Is(err, fault.TopicForbidden):
-	case errors.Is(err, fault.UnknownTopic), errors.Is(err, fault.UnknownTopicID):
+	case err == nil, errors.Is(err, errcode.NotLocked), errors.Is(err, errcode.InvalidRequest), errors.Is(err, errcode.TopicForbidden):
+	case errors.Is(err, errcode.UnknownTopic), errors.Is(err, errcode.UnknownTopicID):
 	case errorCode != kerr.KafkaStorageError.Code:
 		errorCode = kerr.NotLeaderForPartition.Code
 	}
@@ -211,5 +211,5 @@ func shareCode(err error) (int16, *string) {
 // concernsGroup reports whether an error of [coordinator.Coordinator.ShareFetch] is for the whole answer. Clients look for the leader only
 // after an error of a partition.
 func concernsGroup(err error) bool {
-	return errors.Is(err, fault.GroupForbidden) || errors.Is(err, fault.UnknownGroup) || errors.Is(err, fault.InvalidGroup) || errors.Is(err, fault.GroupFull)
+	return errors.Is(err, errcode.GroupForbidden) || errors.Is(err, errcode.UnknownGroup) || errors.Is(err, errcode.InvalidGroup) || errors.Is(err, errcode.GroupFull)
 }

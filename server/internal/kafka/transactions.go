@@ -5,7 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
@@ -16,7 +16,7 @@ func transaction(id string, producer int64, epoch int16) txn.Request {
 
 // fencedCode is like code, for a request whose version may know PRODUCER_FENCED (KIP-588).
 func fencedCode(err error, known bool) int16 {
-	if known && errors.Is(err, fault.ProducerFenced) {
+	if known && errors.Is(err, errcode.ProducerFenced) {
 		return kerr.ProducerFenced.Code
 	}
 	return code(err)
@@ -24,7 +24,7 @@ func fencedCode(err error, known bool) int16 {
 
 // abortableCode is like code, for a request whose version may know TRANSACTION_ABORTABLE (KIP-890).
 func abortableCode(err error, known bool) int16 {
-	if known && errors.Is(err, fault.NotInTransaction) {
+	if known && errors.Is(err, errcode.NotInTransaction) {
 		return kerr.TransactionAbortable.Code
 	}
 	return code(err)

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // Allowance is the memory, in bytes, that each account may use without the budget. So small requests never wait.
@@ -30,7 +30,7 @@ const (
 // Errors of [Account.Take].
 var (
 	// ErrExhausted reports that the request got no memory in time, or has kept its memory from other requests for too long.
-	ErrExhausted = fault.New(fault.Overloaded, "the server has no free memory for this request")
+	ErrExhausted = errcode.New(errcode.Overloaded, "the server has no free memory for this request")
 	// ErrTooLarge is wrapped by the error for a request that needs more memory than any request may have.
 	ErrTooLarge = errors.New("the request needs too much memory")
 )
@@ -142,7 +142,7 @@ func (a *Account) Take(ctx context.Context, n int64) error {
 	b := a.budget
 	if a.used+n > b.most {
 		b.TooLarge.Add()
-		return fault.New(fault.TooLarge, "%w: %d bytes, but the limit is %d; send smaller requests, or raise --max-memory", ErrTooLarge, a.used+n, b.most)
+		return errcode.New(errcode.TooLarge, "%w: %d bytes, but the limit is %d; send smaller requests, or raise --max-memory", ErrTooLarge, a.used+n, b.most)
 	}
 	if err := a.Err(); err != nil {
 		return err

@@ -5,9 +5,9 @@ import (
 	"sync"
 )
 
-// Gate lets a number of goroutines of each owner in at a time. The others wait in the order of their arrival, and never for
+// Semaphore lets a number of goroutines of each owner in at a time. The others wait in the order of their arrival, and never for
 // another owner. Its methods may be called concurrently.
-type Gate struct {
+type Semaphore struct {
 	width int
 
 	mu    sync.Mutex
@@ -20,11 +20,11 @@ type lane struct {
 }
 
 // NewGate returns a gate for width goroutines of each owner.
-func NewGate(width int) *Gate { return &Gate{width: width, lanes: map[string]*lane{}} }
+func NewGate(width int) *Semaphore { return &Semaphore{width: width, lanes: map[string]*lane{}} }
 
 // Enter waits until the owner has a free place, and returns the function that leaves it. If ctx ends first, it returns its error.
 // It takes a free place even if ctx has ended.
-func (g *Gate) Enter(ctx context.Context, owner string) (leave func(), err error) {
+func (g *Semaphore) Enter(ctx context.Context, owner string) (leave func(), err error) {
 	g.mu.Lock()
 	l := g.lanes[owner]
 	if l == nil {
@@ -52,7 +52,7 @@ func (g *Gate) Enter(ctx context.Context, owner string) (leave func(), err error
 }
 
 // release forgets a lane when its last user is done.
-func (g *Gate) release(owner string, l *lane) {
+func (g *Semaphore) release(owner string, l *lane) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	l.users--

@@ -258,9 +258,9 @@ func TestPausedTurnCountsOnlyWork(t *testing.T) {
 		m := &Meter{limits: &Limits{Started: time.Now()}, turnEnd: turnTime}
 		for _, want := range []bool{true, false} {
 			time.Sleep(turnTime / 2)
-			left := m.PauseTurn()
+			left := m.PauseTimeSlice()
 			time.Sleep(time.Second)
-			m.ResumeTurn(left)
+			m.ResumeTimeSlice(left)
 			require.Equal(t, want, m.hasTurn())
 		}
 	})

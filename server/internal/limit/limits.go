@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 const (
@@ -45,15 +45,15 @@ type Plan struct {
 
 // Timeouts bound how long a server waits. Only tests change them.
 type Timeouts struct {
-	Frame      time.Duration // for a client that pauses within a request; also for memory, and at a gate
-	Write      time.Duration // for a client to receive 256 KiB
-	Guest      time.Duration // for the handshake and the login of a connection
-	LoginDelay time.Duration // after a wrong password, for its answer and for other logins with the same name and origin
-	Search     time.Duration // for a search by time in a partition
-	Fetch      time.Duration // for reading further records into the answer to a fetch that has some
-	Page       time.Duration // for reading records into a page of the HTTP API
-	BackupIdle time.Duration // between two reads of a snapshot, which keeps the disk space of removed segments
-	StuckWrite time.Duration // for the disk, before the server counts as not alive
+	Frame           time.Duration // for a client that pauses within a request; also for memory, and at a gate
+	Write           time.Duration // for a client to receive 256 KiB
+	Unauthenticated time.Duration // for the handshake and the login of a connection
+	AuthDelay       time.Duration // after a wrong password, for its answer and for other logins with the same name and origin
+	Search          time.Duration // for a search by time in a partition
+	Fetch           time.Duration // for reading further records into the answer to a fetch that has some
+	Page            time.Duration // for reading records into a page of the HTTP API
+	BackupIdle      time.Duration // between two reads of a snapshot, which keeps the disk space of removed segments
+	StuckWrite      time.Duration // for the disk, before the server counts as not alive
 }
 
 // Reached counts how often clients have reached the limits that have no counter of their own.
@@ -67,15 +67,15 @@ type Limits struct {
 	Timeouts Timeouts
 	Reached  Reached
 
-	Requests  *Budget
-	Appends   *Window
-	Logins    *Quota // connections of users
-	Sessions  *Quota // see [Meter.HoldSession]
-	Turns     *Gate  // see [Meter.TakeTurn]
-	Scans     *Gate  // see MaxScans
-	Changes   *Gate  // see MaxChanges
-	Forwarded *Gate  // requests that this node passes to the leader
-	Created   *Rate  // see PartitionsPerSecond
+	Requests        *Budget
+	Appends         *Window
+	Authentications *Quota     // connections of users
+	Sessions        *Quota     // see [Meter.HoldSession]
+	TimeSlices      *Semaphore // see [Meter.TakeTimeSlice]
+	Scans           *Semaphore // see MaxScans
+	Changes         *Semaphore // see MaxChanges
+	Forwarded       *Semaphore // requests that this node passes to the leader
+	Created         *Rate      // see PartitionsPerSecond
 
 	// Stopping ends when the server begins to stop, and with it all waits that a request can do without. Aborted ends when
 	// the server gives up the remaining requests. Stop and Abort end them.
@@ -91,24 +91,24 @@ func New(p Plan) *Limits {
 	l := &Limits{
 		Plan: p, Started: time.Now(),
 		Timeouts: Timeouts{
-			Frame: 30 * time.Second, Write: 30 * time.Second, Guest: 10 * time.Second, LoginDelay: 500 * time.Millisecond,
+			Frame: 30 * time.Second, Write: 30 * time.Second, Unauthenticated: 10 * time.Second, AuthDelay: 500 * time.Millisecond,
 			Search: 5 * time.Second, Fetch: 2 * time.Second, Page: time.Second, BackupIdle: time.Minute, StuckWrite: 30 * time.Second,
 		},
 		Requests: NewBudget(p.Requests, p.Request), Appends: &Window{size: p.Appends, free: semaphore.NewWeighted(p.Appends)},
-		Turns: NewGate(turnsPerProcessor * runtime.GOMAXPROCS(0)), Scans: NewGate(MaxScans), Changes: NewGate(MaxChanges),
+		TimeSlices: NewGate(turnsPerProcessor * runtime.GOMAXPROCS(0)), Scans: NewGate(MaxScans), Changes: NewGate(MaxChanges),
 		Forwarded: NewGate(maxForwarded), Created: NewRate(PartitionsPerSecond, min(p.Partitions, math.MaxInt32)),
 	}
-	l.Logins = NewQuota(int64(max(p.Connections, 2)), &l.Reached.Connections)
+	l.Authentications = NewQuota(int64(max(p.Connections, 2)), &l.Reached.Connections)
 	l.Sessions = NewQuota(p.Sessions, &l.Reached.Sessions)
 	l.Stopping, l.Stop = context.WithCancel(context.Background())
 	l.Aborted, l.Abort = context.WithCancel(context.Background())
 	return l
 }
 
-var errBusy = fault.New(fault.Overloaded, "this client has too many slow requests in progress: retry, with fewer at a time")
+var errBusy = errcode.New(errcode.Overloaded, "this client has too many slow requests in progress: retry, with fewer at a time")
 
-// Enter is like [Gate.Enter], and counts refusals and long waits. The error is a fault.
-func (l *Limits) Enter(ctx context.Context, g *Gate, owner string) (leave func(), err error) {
+// Enter is like [Semaphore.Enter], and counts refusals and long waits. The error is a fault.
+func (l *Limits) Enter(ctx context.Context, g *Semaphore, owner string) (leave func(), err error) {
 	began := time.Now()
 	leave, err = g.Enter(ctx, owner)
 	if err != nil || time.Since(began) >= noticeableWait {

@@ -90,8 +90,8 @@ func (m *Meter) Acquire(n int) error {
 // Taken returns the bytes that the current request has taken.
 func (m *Meter) Taken() int { return m.request }
 
-// Room returns how many more bytes the current request may take.
-func (m *Meter) Room() int { return int(m.limits.Plan.Request) - m.request }
+// FreeSpace returns how many more bytes the current request may take.
+func (m *Meter) FreeSpace() int { return int(m.limits.Plan.Request) - m.request }
 
 // Keep gives back the memory of the current request, except for n bytes.
 func (m *Meter) Keep(n int) {
@@ -180,7 +180,7 @@ func (m *Meter) TryEnterScan() (leave func(), entered bool) {
 // EnterChange is like EnterScan, for a change of topics or users.
 func (m *Meter) EnterChange() (leave func(), err error) { return m.enter(m.limits.Changes) }
 
-func (m *Meter) enter(g *Gate) (leave func(), err error) {
+func (m *Meter) enter(g *Semaphore) (leave func(), err error) {
 	if err := m.Account.Err(); err != nil { // the request has taken too long already
 		return nil, err
 	}
@@ -196,15 +196,15 @@ func (m *Meter) enter(g *Gate) (leave func(), err error) {
 	return m.limits.Enter(ctx, g, m.Account.owner)
 }
 
-// TakeTurn lets other goroutines run first, if the connection's turn is over. Go's scheduler gives each goroutine 10 ms, so a
+// TakeTimeSlice lets other goroutines run first, if the connection's turn is over. Go's scheduler gives each goroutine 10 ms, so a
 // thousand busy connections would otherwise delay the node's heartbeats by seconds.
-func (m *Meter) TakeTurn() {
+func (m *Meter) TakeTimeSlice() {
 	l := m.limits
 	if m.hasTurn() {
 		return
 	}
 	_ = m.BeforeWait() // the connection's next write fails, too
-	if leave, err := l.Turns.Enter(l.Aborted, m.Account.owner); err == nil {
+	if leave, err := l.TimeSlices.Enter(l.Aborted, m.Account.owner); err == nil {
 		runtime.Gosched()
 		leave()
 	}
@@ -218,15 +218,17 @@ func (m *Meter) Yield() {
 		return
 	}
 	if taken, size := m.limits.Requests.Usage(); taken <= size/2 && !m.Account.InTheWay() {
-		m.TakeTurn()
+		m.TakeTimeSlice()
 	}
 }
 
 func (m *Meter) hasTurn() bool { return time.Since(m.limits.Started) < m.turnEnd }
 
-// PauseTurn stops the clock of the connection's turn, before a wait in which it needs hardly any processor time. Otherwise a client that
-// awaits each response would need a new turn for each request. Pass the result to [Meter.ResumeTurn] after the wait.
-func (m *Meter) PauseTurn() (left time.Duration) { return m.turnEnd - time.Since(m.limits.Started) }
+// PauseTimeSlice stops the clock of the connection's turn, before a wait in which it needs hardly any processor time. Otherwise a client that
+// awaits each response would need a new turn for each request. Pass the result to [Meter.ResumeTimeSlice] after the wait.
+func (m *Meter) PauseTimeSlice() (left time.Duration) {
+	return m.turnEnd - time.Since(m.limits.Started)
+}
 
-// ResumeTurn continues the turn that [Meter.PauseTurn] has paused.
-func (m *Meter) ResumeTurn(left time.Duration) { m.turnEnd = time.Since(m.limits.Started) + left }
+// ResumeTimeSlice continues the turn that [Meter.PauseTimeSlice] has paused.
+func (m *Meter) ResumeTimeSlice(left time.Duration) { m.turnEnd = time.Since(m.limits.Started) + left }

@@ -5,13 +5,13 @@ import (
 	"regexp/syntax"
 	"strings"
 
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // maxPattern bounds the bytes of a regular expression, also after its counted repetitions are written out.
 const maxPattern = 2048
 
-var errPatternTooLong = fault.New(fault.InvalidPattern, "a pattern can have %d bytes, also after its counted repetitions are written out", maxPattern)
+var errPatternTooLong = errcode.New(errcode.InvalidPattern, "a pattern can have %d bytes, also after its counted repetitions are written out", maxPattern)
 
 // Pattern is a client's regular expression, with a bound on the work of all its matches. Its methods must not be called concurrently.
 type Pattern struct {
@@ -27,11 +27,11 @@ func NewPattern(expression string, steps int64) (*Pattern, error) {
 		return nil, errPatternTooLong
 	}
 	if slowToParse(expression) {
-		return nil, fault.New(fault.InvalidPattern, "a pattern can have %d Unicode classes, and only ASCII if it ignores case", maxUnicodeClasses)
+		return nil, errcode.New(errcode.InvalidPattern, "a pattern can have %d Unicode classes, and only ASCII if it ignores case", maxUnicodeClasses)
 	}
 	parsed, err := syntax.Parse(expression, syntax.Perl)
 	if err != nil {
-		return nil, fault.New(fault.InvalidPattern, "%w", err)
+		return nil, errcode.New(errcode.InvalidPattern, "%w", err)
 	}
 	cost := expandedSize(parsed)
 	if cost > maxPattern {
@@ -39,7 +39,7 @@ func NewPattern(expression string, steps int64) (*Pattern, error) {
 	}
 	compiled, err := regexp.Compile("^(?:" + expression + ")$")
 	if err != nil {
-		return nil, fault.New(fault.InvalidPattern, "%w", err)
+		return nil, errcode.New(errcode.InvalidPattern, "%w", err)
 	}
 	return &Pattern{compiled, int64(cost), steps}, nil
 }
@@ -72,7 +72,7 @@ func (p *Pattern) Matches(name string) bool {
 // Err returns a fault of kind InvalidPattern if the steps are used up.
 func (p *Pattern) Err() error {
 	if p.steps < 0 {
-		return fault.New(fault.InvalidPattern, "the pattern takes too long for this many names: make it shorter")
+		return errcode.New(errcode.InvalidPattern, "the pattern takes too long for this many names: make it shorter")
 	}
 	return nil
 }

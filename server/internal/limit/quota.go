@@ -91,8 +91,8 @@ func (q *Quota) Take(owner string, n int64) bool {
 	return allowed
 }
 
-// HasRoom is like Take, but adds nothing. It also counts a refusal.
-func (q *Quota) HasRoom(owner string, n int64) bool {
+// HasFreeSpace is like Take, but adds nothing. It also counts a refusal.
+func (q *Quota) HasFreeSpace(owner string, n int64) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.allows(owner, n)

@@ -27,8 +27,8 @@ var pendingAppends = sync.Pool{New: func() any {
 	return p
 }}
 
-// deferAnswer gives an append of size bytes its place among the answers. alone is as for [conn.Conn.Defer].
-func (s *session) deferAnswer(size int) (p *pendingAppend, alone bool) {
+// deferResponse gives an append of size bytes its place among the answers. alone is as for [conn.Conn.Defer].
+func (s *session) deferResponse(size int) (p *pendingAppend, alone bool) {
 	p = pendingAppends.Get().(*pendingAppend)
 	p.saidHello, p.external = s.saidHello, s.External()
 	return p, s.Defer(&p.slot, p, size)
@@ -90,7 +90,7 @@ func (s *session) submitRecords(last bool) {
 	if s.records.Len() == 0 {
 		return
 	}
-	p, alone := s.deferAnswer(s.records.Bytes())
+	p, alone := s.deferResponse(s.records.Bytes())
 	p.singles, p.append.Last, p.append.Alone = s.records.Len(), last, alone
 	s.caller.AppendRun(&s.records, &p.append)
 }
@@ -102,7 +102,7 @@ func (s *session) takeBatches(m wire.BatchAppendRequest) error {
 	for i := range m.Batches {
 		size += len(m.Batches[i].Body) + broker.AppendOverhead
 	}
-	p, _ := s.deferAnswer(size)
+	p, _ := s.deferResponse(size)
 	p.append.Batches = broker.BatchesOf(p.batches[:0], m)
 	s.caller.Append(&p.append)
 	return nil
@@ -111,7 +111,7 @@ func (s *session) takeBatches(m wire.BatchAppendRequest) error {
 // takeImported appends all batches of an import request, or none.
 func (s *session) takeImported(m wire.ImportRequest) error {
 	s.submitRecords(false)
-	p, _ := s.deferAnswer(m.Size() + len(m.Batches)*broker.AppendOverhead)
+	p, _ := s.deferResponse(m.Size() + len(m.Batches)*broker.AppendOverhead)
 	p.append.Imported, p.append.Batches = true, make([]broker.Batch, len(m.Batches))
 	for i, b := range m.Batches {
 		p.append.Batches[i] = broker.Batch{

@@ -109,13 +109,13 @@ func offsetForTime(c *broker.Caller, m wire.OffsetForTimeRequest) (wire.OffsetFo
 	return wire.OffsetForTimeResponse{Offset: offset}, err
 }
 
-func barrier(c *broker.Caller, m wire.BarrierRequest) (wire.BarrierResponse, error) {
-	end, err := c.Barrier(0)
+func readIndex(c *broker.Caller, m wire.ReadIndexRequest) (wire.ReadIndexResponse, error) {
+	end, err := c.ReadIndex(0)
 	if err != nil || m.Partition == wire.WholeLog {
-		return wire.BarrierResponse{End: min(end, c.StableEnd())}, err
+		return wire.ReadIndexResponse{End: min(end, c.LastStableOffset())}, err
 	}
 	bounds, err := c.Bounds(broker.Numbered(m.Partition))
-	return wire.BarrierResponse{End: bounds.Stable}, err
+	return wire.ReadIndexResponse{End: bounds.Stable}, err
 }
 
 // snapshot starts a backup, and ends the session's previous one.

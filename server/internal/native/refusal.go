@@ -4,7 +4,7 @@ import (
 	"errors"
 
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // refusal returns the answer to a request that has failed with a fault, or with an error of package wire. For nil, it returns nil.
@@ -16,7 +16,7 @@ func refusal(err error, external bool) *wire.Error {
 	if own, ok := errors.AsType[*wire.Error](err); ok {
 		return own
 	}
-	f := fault.Of(err)
+	f := errcode.Of(err)
 	code := f.Kind.Code()
 	switch {
 	case code != wire.CodeIOError:

@@ -3,7 +3,7 @@ package native
 import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // request describes how the server answers one type of request. The broker checks the rights.
@@ -18,8 +18,8 @@ type condition uint8
 const (
 	// onAnyNode means that every node answers the request, after all appends before it. The next three differ from it.
 	onAnyNode condition = iota
-	// beforeLogin also allows clients that need a login, and have none.
-	beforeLogin
+	// beforeAuth also allows clients that need a login, and have none.
+	beforeAuth
 	// onMember excludes nodes that were removed from the cluster.
 	onMember
 	// onLeader makes other nodes refuse the request, and name the leader.
@@ -39,13 +39,13 @@ var requests = [256]request{
 	wire.TypePartitionReadRequest:   {onMember, parsed((*session).readPartition)},
 	wire.TypeFetchRequest:           {onMember, parsed((*session).fetch)},
 	wire.TypeOffsetForTimeRequest:   {onMember, parsed(reply(offsetForTime))},
-	wire.TypeBarrierRequest:         {onAnyNode, parsed(reply(barrier))},
-	wire.TypeHelloRequest:           {beforeLogin, parsed((*session).hello)},
-	wire.TypeLoginRequest:           {beforeLogin, parsed((*session).login)},
+	wire.TypeReadIndexRequest:       {onAnyNode, parsed(reply(readIndex))},
+	wire.TypeHelloRequest:           {beforeAuth, parsed((*session).hello)},
+	wire.TypeAuthRequest:            {beforeAuth, parsed((*session).login)},
 	wire.TypeCallRequest:            {onAnyNode, parsed((*session).call)},
 	wire.TypeSnapshotRequest:        {onAnyNode, parsed((*session).snapshot)},
 	wire.TypeSnapshotReadRequest:    {onAnyNode, parsed((*session).readSnapshot)},
-	wire.TypePeerHello:              {beforeLogin, (*session).refusePeer},
+	wire.TypePeerHello:              {beforeAuth, (*session).refusePeer},
 }
 
 // handler answers a request, and appends the answer to s.Out. If it fails with a finalRefusal or an error of a write, the
@@ -84,12 +84,12 @@ func (s *session) hello(m wire.HelloRequest) error {
 	return nil
 }
 
-func (s *session) login(m wire.LoginRequest) error {
-	answer, _, err := s.LoginSCRAM(0, m.Message)
+func (s *session) login(m wire.AuthRequest) error {
+	answer, _, err := s.AuthSCRAM(0, m.Message)
 	if err != nil {
 		return &finalRefusal{err}
 	}
-	s.Out = wire.LoginResponse{Message: answer}.AppendTo(s.Out)
+	s.Out = wire.AuthResponse{Message: answer}.AppendTo(s.Out)
 	return nil
 }
 
@@ -115,7 +115,7 @@ func (s *session) call(m wire.CallRequest) error {
 		return err
 	}
 	if len(result) > wire.MaxCallJSON {
-		return fault.New(fault.IO, "the result of %s has %d bytes, which do not fit into a frame: use the HTTP API", op.Name, len(result))
+		return errcode.New(errcode.IO, "the result of %s has %d bytes, which do not fit into a frame: use the HTTP API", op.Name, len(result))
 	}
 	s.TakeBuffer()
 	s.Out = wire.CallResponse{Result: result}.AppendTo(s.Out)

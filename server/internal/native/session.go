@@ -10,7 +10,7 @@ import (
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/conn"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
@@ -77,8 +77,8 @@ func (s *session) serve() error {
 }
 
 func (s *session) limitFrames() {
-	if s.Guest() {
-		s.dec.SetMaxFrame(conn.GuestFrame)
+	if s.Unauthenticated() {
+		s.dec.SetMaxFrame(conn.MaxUnauthenticatedFrame)
 	} else {
 		s.dec.SetMaxFrame(wire.MaxLargeFrame)
 	}
@@ -87,8 +87,8 @@ func (s *session) limitFrames() {
 // fill ends the work on the requests that have arrived, and reads more. It fails if the client pauses for too long within a frame.
 func (s *session) fill() error {
 	if s.dec.Buffered() == 0 && !s.dec.Full() { // all requests are read, so the session now waits for the disk or the client
-		left := s.Meter.PauseTurn()
-		defer s.Meter.ResumeTurn(left)
+		left := s.Meter.PauseTimeSlice()
+		defer s.Meter.ResumeTimeSlice(left)
 	}
 	s.submitRecords(!s.dec.Full() || !s.HasInput())
 	if err := s.releaseInput(); err != nil {
@@ -124,7 +124,7 @@ func (s *session) fill() error {
 // continueBurst reads on into a larger buffer, if that needs no wait. Otherwise the first few records of each burst would be appended and
 // answered separately, which costs a pipelining client a quarter more processor time.
 func (s *session) continueBurst() {
-	if !s.dec.AtBurst() || s.Guest() || s.Encrypted() || !s.HasInput() { // with TLS, the input may be only a part of a record
+	if !s.dec.AtBurst() || s.Unauthenticated() || s.Encrypted() || !s.HasInput() { // with TLS, the input may be only a part of a record
 		return
 	}
 	if _, next := s.dec.Memory(); s.Meter.Account.TryTakeSpare(int64(next)) {
@@ -149,25 +149,25 @@ func (s *session) settleInput() {
 	}
 }
 
-// awaitAnswers submits the records, and waits until all appends are answered.
-func (s *session) awaitAnswers() error {
+// awaitResponses submits the records, and waits until all appends are answered.
+func (s *session) awaitResponses() error {
 	s.submitRecords(true)
-	return s.AwaitAnswers()
+	return s.AwaitResponses()
 }
 
 // handle answers one request. The answer is in s.Out, or follows when its append completes. An error ends the session.
 func (s *session) handle(f wire.Frame) error {
 	r := &requests[f.Type]
-	if s.records.Len() > 0 && isRecord(f.Type) && !s.Guest() { // the checks below would cost more than a further record of a run
+	if s.records.Len() > 0 && isRecord(f.Type) && !s.Unauthenticated() { // the checks below would cost more than a further record of a run
 		return s.conclude(r.answer(s, f.Payload))
 	}
 	if r.when != atOnce {
-		if err := s.awaitAnswers(); err != nil { // so that the answers are in order, and reads see earlier appends
+		if err := s.awaitResponses(); err != nil { // so that the answers are in order, and reads see earlier appends
 			return err
 		}
 	}
 	if s.records.Len() == 0 {
-		s.Meter.TakeTurn()
+		s.Meter.TakeTimeSlice()
 		s.caller = s.access(&s.Identity, s.Meter)
 	}
 	if err := s.CountRequest(); err != nil {
@@ -186,10 +186,10 @@ func (s *session) conclude(err error) error {
 	if err == nil {
 		return s.FlushIfFull()
 	}
-	if errors.As(err, new(*finalRefusal)) || s.awaitAnswers() != nil {
+	if errors.As(err, new(*finalRefusal)) || s.awaitResponses() != nil {
 		return err
 	}
-	if errors.Is(s.caller.Err, fault.Unauthenticated) {
+	if errors.Is(s.caller.Err, errcode.Unauthenticated) {
 		s.Restrict()
 	}
 	s.Out = appendRefusal(s.Out, refusal(err, s.External()), s.saidHello)
@@ -200,9 +200,9 @@ func (s *session) answer(r *request, f wire.Frame) error {
 	switch {
 	case r.answer == nil:
 		return &wire.Error{Code: wire.CodeInvalidMessage, Message: fmt.Sprintf("%s is not a request that this server supports", f.Type)}
-	case r.when != beforeLogin && errors.Is(s.caller.Err, auth.ErrReconnect):
+	case r.when != beforeAuth && errors.Is(s.caller.Err, auth.ErrReconnect):
 		return &finalRefusal{s.caller.Err}
-	case r.when != beforeLogin && errors.Is(s.caller.Err, fault.Unauthenticated):
+	case r.when != beforeAuth && errors.Is(s.caller.Err, errcode.Unauthenticated):
 		return s.caller.Err
 	case r.when == atOnce:
 		return r.answer(s, f.Payload)
@@ -226,13 +226,13 @@ func (s *session) answer(r *request, f wire.Frame) error {
 
 // end sends a last error response if the client needs one, and waits until the client has read its answers.
 func (s *session) end(err error) {
-	_ = s.awaitAnswers() // after an error, nothing more is written
+	_ = s.awaitResponses() // after an error, nothing more is written
 	invalidFrame := errors.As(err, new(*wire.FrameError))
 	if invalidFrame { // the client may speak another protocol, and not understand the response
 		s.Warn("closing a connection whose request is invalid or too large", "err", err)
 	}
-	if invalidFrame && s.Guest() {
-		err = auth.ErrNoLogin // the frame may be too large only for a guest
+	if invalidFrame && s.Unauthenticated() {
+		err = auth.ErrNoAuth // the frame may be too large only for a guest
 	}
 	switch {
 	case invalidFrame, errors.As(err, new(*finalRefusal)), errors.Is(err, limit.ErrExhausted):

@@ -6,7 +6,7 @@ import (
 
 	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/replication/statelog"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // Outcome is what a holder says about a record.
@@ -47,8 +47,8 @@ type AckRequest struct {
 	// Appends are for distinct partitions, and need Atomic. The change has them unless the request is refused. At least one outcome
 	// must differ from Renew.
 	Appends []*statelog.Batch
-	// Letters are the dead letters for the offsets that [Machine.Doomed] has returned. The rules of [Machine.Bury] apply.
-	Letters []Letters
+	// DeadLetters are the dead letters for the offsets that [Machine.Doomed] has returned. The rules of [Machine.Bury] apply.
+	DeadLetters []DeadLetters
 }
 
 // Acknowledge applies acknowledgements, and sets Err in each refused element.
@@ -74,7 +74,7 @@ func (m *Machine) Acknowledge(now time.Time, r *AckRequest) (c statelog.Change) 
 		}
 	}
 	c.Batches = slices.Clip(r.Appends)
-	m.bury(&c, r.Group, r.Letters)
+	m.bury(&c, r.Group, r.DeadLetters)
 	for _, q := range changed {
 		q.save(&c)
 	}
@@ -84,7 +84,7 @@ func (m *Machine) Acknowledge(now time.Time, r *AckRequest) (c statelog.Change) 
 // check returns an error unless a queue, which may be nil, accepts acknowledgements.
 func (q *queue) check(acks *Acks, atomic bool, s *Settings) error {
 	if q == nil {
-		return fault.New(fault.NotLocked, "the group has delivered no records of this partition")
+		return errcode.New(errcode.NotLocked, "the group has delivered no records of this partition")
 	}
 	var ignoredUpTo uint64
 	if !atomic {
@@ -94,9 +94,9 @@ func (q *queue) check(acks *Acks, atomic bool, s *Settings) error {
 		a.First = max(a.First, ignoredUpTo)
 		switch {
 		case a.Outcome == Renew && !s.Renew:
-			return fault.New(fault.NotLocked, "the group has share.renew.acknowledge.enable=false")
+			return errcode.New(errcode.NotLocked, "the group has share.renew.acknowledge.enable=false")
 		case !q.holds(acks.Holder, a.First, a.End):
-			return fault.New(fault.NotLocked, "the consumer has no lock on the offsets %d to %d: it has ended, or the leader has changed", a.First, a.End-1)
+			return errcode.New(errcode.NotLocked, "the consumer has no lock on the offsets %d to %d: it has ended, or the leader has changed", a.First, a.End-1)
 		}
 	}
 	return nil
@@ -127,8 +127,8 @@ type DeadLetter struct {
 	Dead
 }
 
-// Letters are dead letters for one partition.
-type Letters struct {
+// DeadLetters are dead letters for one partition.
+type DeadLetters struct {
 	Of []DeadLetter
 	// Batch has a record for each of them. It is nil if the group has no topic for them any more.
 	Batch *statelog.Batch
@@ -149,7 +149,7 @@ func (m *Machine) Doomed(r *AckRequest) (doomed []DeadLetter) {
 		for _, a := range acks.List {
 			for at := q.search(a.First); at < len(q.pending) && q.pending[at].first < a.End; at++ {
 				if pending := &q.pending[at]; pending.dies(a.Outcome, &settings) {
-					doomed = appendLetters(doomed, q.partition, pending.deadOffsets(a.First, a.End, a.Outcome))
+					doomed = appendDeadLetters(doomed, q.partition, pending.deadOffsets(a.First, a.End, a.Outcome))
 				}
 			}
 		}
@@ -157,11 +157,11 @@ func (m *Machine) Doomed(r *AckRequest) (doomed []DeadLetter) {
 	return doomed
 }
 
-func appendLetters(letters []DeadLetter, partition uint32, dead []Dead) []DeadLetter {
+func appendDeadLetters(deadLetters []DeadLetter, partition uint32, dead []Dead) []DeadLetter {
 	for _, d := range dead {
-		letters = append(letters, DeadLetter{partition, d})
+		deadLetters = append(deadLetters, DeadLetter{partition, d})
 	}
-	return letters
+	return deadLetters
 }
 
 // Unburied returns the number of dead offsets of each group that has some.
@@ -181,24 +181,24 @@ func (m *Machine) Unburied() map[string]int {
 }
 
 // DeadLetters returns the dead offsets of a group, sorted.
-func (m *Machine) DeadLetters(name string) (letters []DeadLetter) {
+func (m *Machine) DeadLetters(name string) (deadLetters []DeadLetter) {
 	if g := m.groups[name]; g != nil {
 		for _, q := range g.sortedQueues() {
-			letters = appendLetters(letters, q.partition, q.deadOffsets(0, q.next))
+			deadLetters = appendDeadLetters(deadLetters, q.partition, q.deadOffsets(0, q.next))
 		}
 	}
-	return letters
+	return deadLetters
 }
 
 // Bury appends dead letters of at most MaxQueues queues, and ends their offsets in the same entry. It skips a batch unless all its offsets
 // are dead.
-func (m *Machine) Bury(name string, all []Letters) (c statelog.Change) {
+func (m *Machine) Bury(name string, all []DeadLetters) (c statelog.Change) {
 	m.bury(&c, name, all)
 	return c
 }
 
 // bury also skips a batch if the change has another one for its partition.
-func (m *Machine) bury(c *statelog.Change, name string, all []Letters) {
+func (m *Machine) bury(c *statelog.Change, name string, all []DeadLetters) {
 	alive := func(l DeadLetter) bool {
 		q := m.queue(name, l.Partition)
 		if q == nil {
@@ -207,22 +207,24 @@ func (m *Machine) bury(c *statelog.Change, name string, all []Letters) {
 		return !slices.Contains(q.deadOffsets(l.Offset, l.Offset+1), l.Dead)
 	}
 	var changed []*queue
-	for _, letters := range all {
-		taken := func(b *statelog.Batch) bool { return letters.Batch != nil && b.Partition == letters.Batch.Partition }
-		if slices.ContainsFunc(letters.Of, alive) || slices.ContainsFunc(c.Batches, taken) {
+	for _, deadLetters := range all {
+		taken := func(b *statelog.Batch) bool {
+			return deadLetters.Batch != nil && b.Partition == deadLetters.Batch.Partition
+		}
+		if slices.ContainsFunc(deadLetters.Of, alive) || slices.ContainsFunc(c.Batches, taken) {
 			continue
 		}
-		for _, l := range letters.Of {
+		for _, l := range deadLetters.Of {
 			q := m.queue(name, l.Partition)
 			state := DeadLettered
-			if letters.Batch == nil {
+			if deadLetters.Batch == nil {
 				state = dropReason(l.Rejected)
 			}
 			q.fail(l.Offset, l.Offset+1, state)
 			changed = append(changed, q)
 		}
-		if letters.Batch != nil {
-			c.Batches = append(c.Batches, letters.Batch)
+		if deadLetters.Batch != nil {
+			c.Batches = append(c.Batches, deadLetters.Batch)
 		}
 	}
 	for _, q := range changed {

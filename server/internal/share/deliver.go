@@ -229,7 +229,7 @@ func (g *group) hasMemoryFor(n int) bool {
 		return true
 	}
 	// The owner must have room to pay for the offsets of all queues a second time. That room stays for commits and new groups.
-	return g.machine.config.Queues.HasRoom(g.owner, int64(g.machine.offsets+2*n)*offsetMemory)
+	return g.machine.config.Queues.HasFreeSpace(g.owner, int64(g.machine.offsets+2*n)*offsetMemory)
 }
 
 // Settle marks the locked offsets without a record as done or expired. It frees the locked offsets that the holder has not examined, and does not

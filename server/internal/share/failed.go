@@ -91,7 +91,7 @@ func (q *queue) unlistOne() bool {
 // the memory that the owner could use, so that old failures never stop deliveries.
 func (g *group) mayList(n int) bool {
 	m := g.machine
-	return g.listed+n <= maxListed && m.config.Queues.HasRoom(g.owner, 3*int64(m.listed[g.owner]+n)*spanMemory)
+	return g.listed+n <= maxListed && m.config.Queues.HasFreeSpace(g.owner, 3*int64(m.listed[g.owner]+n)*spanMemory)
 }
 
 // expire drops the jobs before the log start offset. A locked job stays, because its worker has the record and may still finish it.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/server/internal/assignor"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 const (
@@ -64,19 +64,19 @@ func (h *Heartbeat) Check(group string) error {
 	blank := func(s string) bool { return strings.TrimSpace(s) == "" }
 	switch {
 	case blank(h.Member):
-		return fault.New(fault.InvalidRequest, "MemberId can't be empty.")
+		return errcode.New(errcode.InvalidRequest, "MemberId can't be empty.")
 	case blank(group):
-		return fault.New(fault.InvalidRequest, "GroupId can't be empty.")
+		return errcode.New(errcode.InvalidRequest, "GroupId can't be empty.")
 	case h.Rack != nil && blank(*h.Rack):
-		return fault.New(fault.InvalidRequest, "RackId can't be empty.")
+		return errcode.New(errcode.InvalidRequest, "RackId can't be empty.")
 	case h.Epoch == JoinEpoch && len(h.Topics) == 0:
-		return fault.New(fault.InvalidRequest, "SubscribedTopicNames must be set in first request.")
+		return errcode.New(errcode.InvalidRequest, "SubscribedTopicNames must be set in first request.")
 	case h.Epoch < LeaveEpoch:
-		return fault.New(fault.InvalidRequest, "MemberEpoch is invalid.")
+		return errcode.New(errcode.InvalidRequest, "MemberEpoch is invalid.")
 	case len(h.Member) > MaxMemberID || h.Rack != nil && len(*h.Rack) > maxRack:
-		return fault.New(fault.InvalidRequest, "MemberId can have at most %d bytes, and RackId %d.", MaxMemberID, maxRack)
+		return errcode.New(errcode.InvalidRequest, "MemberId can have at most %d bytes, and RackId %d.", MaxMemberID, maxRack)
 	case len(h.Topics) > maxTopics:
-		return fault.New(fault.InvalidRequest, "SubscribedTopicNames can have at most %d topics.", maxTopics)
+		return errcode.New(errcode.InvalidRequest, "SubscribedTopicNames can have at most %d topics.", maxTopics)
 	}
 	return nil
 }
@@ -132,13 +132,13 @@ func (g *group) sender(name string, h *Heartbeat) (*member, error) {
 	}
 	switch {
 	case o == nil && h.Epoch != JoinEpoch:
-		return nil, fault.New(fault.UnknownMember, "group %s has no member %s: it must join again", name, h.Member)
+		return nil, errcode.New(errcode.UnknownMember, "group %s has no member %s: it must join again", name, h.Member)
 	case o == nil && len(g.members) >= maxMembers:
-		return nil, fault.New(fault.GroupFull, "a group can have %d members", maxMembers)
+		return nil, errcode.New(errcode.GroupFull, "a group can have %d members", maxMembers)
 	case o == nil:
 		return &member{Member: Member{ID: h.Member}, owner: h.Owner}, nil
 	case h.Epoch > JoinEpoch && (h.Epoch < o.previous || h.Epoch > o.Epoch):
-		return nil, fault.New(fault.MemberFenced, "the member has epoch %d, not %d: it must join again", o.Epoch, h.Epoch)
+		return nil, errcode.New(errcode.MemberFenced, "the member has epoch %d, not %d: it must join again", o.Epoch, h.Epoch)
 	}
 	return o, nil
 }

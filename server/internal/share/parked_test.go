@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 func (s *story) failures() []Failure {
@@ -101,7 +101,7 @@ func TestReceiptsSurviveTheLeader(t *testing.T) {
 	s.load(nil)
 	s.wait(s.settings.Lock - time.Second)
 	require.Empty(t, s.take("b", 3))
-	require.ErrorIs(t, s.ack("b", Ack{1, 2, Accept}), fault.NotLocked)
+	require.ErrorIs(t, s.ack("b", Ack{1, 2, Accept}), errcode.NotLocked)
 	require.NoError(t, s.ack("a", Ack{1, 2, Renew}))
 	s.wait(s.settings.Lock)
 	s.load(nil)
@@ -151,7 +151,7 @@ func TestUnwrittenDeadLettersAreNotLostQuietly(t *testing.T) {
 	s.settings.DeadLetters.Topic = "dead"
 	s.take("a", 3)
 	require.NoError(t, s.ack("a", Ack{0, 3, Reject}))
-	s.commit(s.Bury("g", []Letters{{Of: s.DeadLetters("g")[:1]}})) // the setting was removed
+	s.commit(s.Bury("g", []DeadLetters{{Of: s.DeadLetters("g")[:1]}})) // the setting was removed
 	c, err := s.Move(s.now, "g", "o", []Position{{Partition: 1, Offset: 2}})
 	require.NoError(t, err)
 	s.commit(c)

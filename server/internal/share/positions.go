@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/replication/statelog"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // Position is the offset at which a queue begins.
@@ -49,7 +49,7 @@ func (m *Machine) place(now time.Time, name, owner string, positions []Position,
 			missing++
 		}
 	}
-	if !m.config.Queues.HasRoom(g.owner, missing*queueMemory) {
+	if !m.config.Queues.HasFreeSpace(g.owner, missing*queueMemory) {
 		return c, errNoMemory
 	}
 	for _, p := range positions {
@@ -83,11 +83,11 @@ func (g *group) checkUnused() error {
 		return nil
 	}
 	if len(g.members) > 0 {
-		return fault.New(fault.GroupNotEmpty, "group %.250q has members: stop them first", g.name)
+		return errcode.New(errcode.GroupNotEmpty, "group %.250q has members: stop them first", g.name)
 	}
 	for _, q := range g.queues {
 		if q.progress(0).Locked > 0 {
-			return fault.New(fault.GroupNotEmpty, "workers of group %.250q have locked records: stop them, and wait for the end of the locks", g.name)
+			return errcode.New(errcode.GroupNotEmpty, "workers of group %.250q have locked records: stop them, and wait for the end of the locks", g.name)
 		}
 	}
 	return nil
@@ -126,7 +126,7 @@ func (m *Machine) Added(name string, partitions []uint32) (added []Position) {
 func (m *Machine) Remove(name string, matches func(partition uint32) bool) (c statelog.Change, more bool, err error) {
 	g := m.groups[name]
 	if g == nil {
-		return c, false, fault.UnknownGroup
+		return c, false, errcode.UnknownGroup
 	}
 	if err := g.checkUnused(); err != nil {
 		return c, false, err

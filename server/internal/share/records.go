@@ -60,7 +60,7 @@ func (q *queue) reportDrops(c *statelog.Change) {
 	if len(drops) == 0 || report == nil {
 		return
 	}
-	c.Answers = append(c.Answers, func(err error) {
+	c.Responses = append(c.Responses, func(err error) {
 		if err == nil {
 			report(drops)
 		}

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/replication/statelog"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
@@ -105,7 +105,7 @@ type Config struct {
 	Locks *Locks
 	// Clocks returns two times, in Unix milliseconds, between which now lies. If they are unknown, they are 0 and math.MaxInt64.
 	Clocks func(now time.Time) (earliest, latest int64)
-	// Dropped is called when a change that drops jobs is committed. The rules of [statelog.Change.Answers] apply.
+	// Dropped is called when a change that drops jobs is committed. The rules of [statelog.Change.Responses] apply.
 	Dropped func([]Drop)
 }
 
@@ -152,7 +152,7 @@ type group struct {
 	full        bool // a limit has kept new offsets from a request since freed was made
 }
 
-var errNoMemory = fault.New(fault.GroupFull, "the memory for groups is used up: delete groups, remove members, or raise --max-memory")
+var errNoMemory = errcode.New(errcode.GroupFull, "the memory for groups is used up: delete groups, remove members, or raise --max-memory")
 
 // open returns the group with a name, and creates it if necessary.
 func (m *Machine) open(now time.Time, name, owner string) (*group, error) {
@@ -162,7 +162,7 @@ func (m *Machine) open(now time.Time, name, owner string) (*group, error) {
 	if err := m.config.CheckName(name); err != nil {
 		return nil, err
 	}
-	if !m.config.Queues.HasRoom(owner, groupBytes(name)) {
+	if !m.config.Queues.HasFreeSpace(owner, groupBytes(name)) {
 		return nil, errNoMemory
 	}
 	g := m.addGroup(name, owner)

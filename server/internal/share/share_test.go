@@ -12,7 +12,7 @@ import (
 
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/assignor"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
@@ -67,7 +67,7 @@ func (s *story) load(locks *Locks) {
 
 func (s *story) commit(c statelog.Change) statelog.Change {
 	s.log = append(s.log, c.Control...)
-	for _, answer := range c.Answers {
+	for _, answer := range c.Responses {
 		answer(nil)
 	}
 	return c
@@ -119,14 +119,14 @@ func TestLocksEnd(t *testing.T) {
 	require.Equal(t, "0-2#1", s.take("a", 2))
 	require.Equal(t, "2-3#1", s.take("b", 2))
 	freed := s.acquire("c", 1).Freed
-	require.ErrorIs(t, s.ack("b", Ack{1, 3, Accept}), fault.NotLocked)
+	require.ErrorIs(t, s.ack("b", Ack{1, 3, Accept}), errcode.NotLocked)
 
 	s.wait(20 * time.Second)
 	require.NoError(t, s.ack("a", Ack{1, 2, Renew}))
 	require.NoError(t, freed.Err())
 	s.wait(10 * time.Second)
 	require.Error(t, freed.Err())
-	require.ErrorIs(t, s.ack("a", Ack{0, 1, Accept}), fault.NotLocked)
+	require.ErrorIs(t, s.ack("a", Ack{0, 1, Accept}), errcode.NotLocked)
 	require.Equal(t, "0-1#2 2-3#2", s.take("c", 5))
 
 	s.EndSession("g", Holder{Name: "c", Session: 7})
@@ -195,7 +195,7 @@ func TestInheritedLocks(t *testing.T) {
 
 	s.commit(inDoubt)
 	s.load(s.config.Locks)
-	require.ErrorIs(t, s.ack("c", Ack{0, 1, Accept}), fault.NotLocked, "a second result would be appended")
+	require.ErrorIs(t, s.ack("c", Ack{0, 1, Accept}), errcode.NotLocked, "a second result would be appended")
 	require.NoError(t, s.ack("b", Ack{3, 5, Accept}))
 	s.wait(time.Minute)
 	require.Equal(t, "1-3#2 5-6#2", s.take("d", 3))
@@ -216,9 +216,9 @@ func TestDeadLetters(t *testing.T) {
 	r := ackRequest("a", Ack{0, 1, Reject}, Ack{1, 2, Accept}, Ack{2, 3, Release})
 	doomed := s.Doomed(r)
 	require.Equal(t, []DeadLetter{{1, Dead{0, 1, true}}, {1, Dead{2, 1, false}}}, doomed)
-	result, letter := &statelog.Batch{Partition: 7}, &statelog.Batch{Partition: 8}
-	r.Appends, r.Letters = []*statelog.Batch{result}, []Letters{{doomed[:1], letter}, {doomed[1:], &statelog.Batch{Partition: 7}}}
-	require.Equal(t, []*statelog.Batch{result, letter}, s.commit(s.Acknowledge(s.now, r)).Batches, "a partition gets one batch")
+	result, deadLetter := &statelog.Batch{Partition: 7}, &statelog.Batch{Partition: 8}
+	r.Appends, r.DeadLetters = []*statelog.Batch{result}, []DeadLetters{{doomed[:1], deadLetter}, {doomed[1:], &statelog.Batch{Partition: 7}}}
+	require.Equal(t, []*statelog.Batch{result, deadLetter}, s.commit(s.Acknowledge(s.now, r)).Batches, "a partition gets one batch")
 	require.Empty(t, s.Acknowledge(s.now, r))
 
 	s.wait(time.Minute)
@@ -226,8 +226,8 @@ func TestDeadLetters(t *testing.T) {
 	waiting := s.DeadLetters("g")
 	require.Equal(t, []DeadLetter{doomed[1], {1, Dead{3, 1, false}}}, waiting)
 	require.Equal(t, map[string]int{"g": 2}, s.Unburied())
-	require.Empty(t, s.Bury("g", []Letters{{doomed, letter}}), "one letter is written already")
-	require.Len(t, s.commit(s.Bury("g", []Letters{{waiting, letter}})).Batches, 1)
+	require.Empty(t, s.Bury("g", []DeadLetters{{doomed, deadLetter}}), "one letter is written already")
+	require.Len(t, s.commit(s.Bury("g", []DeadLetters{{waiting, deadLetter}})).Batches, 1)
 	s.load(nil)
 	require.Equal(t, Progress{Partition: 1, Start: 4, Next: 4}, s.progress())
 }
@@ -236,7 +236,7 @@ func TestMoveAndDelete(t *testing.T) {
 	s := newStory(t, 9)
 	s.take("a", 2)
 	_, err := s.Move(s.now, "g", "o", []Position{{Partition: 1, Offset: 5}})
-	require.ErrorIs(t, err, fault.GroupNotEmpty)
+	require.ErrorIs(t, err, errcode.GroupNotEmpty)
 	s.wait(time.Minute)
 	c, err := s.Move(s.now, "g", "o", []Position{{Partition: 1, Offset: 5}})
 	require.NoError(t, err)
@@ -278,10 +278,10 @@ func TestHeartbeats(t *testing.T) {
 	want(3, true, "a", 2)
 	want(3, true, "a", 2) // the answer was lost
 	_, err := beat("a", 4)
-	require.ErrorIs(t, err, fault.MemberFenced)
+	require.ErrorIs(t, err, errcode.MemberFenced)
 	s.wait(s.settings.Session)
 	_, err = beat("a", 3)
-	require.ErrorIs(t, err, fault.UnknownMember)
+	require.ErrorIs(t, err, errcode.UnknownMember)
 	require.Zero(t, s.config.Members.Taken())
 }
 

@@ -35,8 +35,8 @@ func pendingKey(id string, o groups.PendingOffset) []byte {
 }
 
 // pendingRecord returns the record of an offset that the cluster with this founding writes.
-func pendingRecord(id string, o groups.PendingOffset, founding uint64) batch.Record {
-	value := kbin.AppendInt64([]byte{recordVersion}, int64(founding))
+func pendingRecord(id string, o groups.PendingOffset, bootstrap uint64) batch.Record {
+	value := kbin.AppendInt64([]byte{recordVersion}, int64(bootstrap))
 	return batch.Record{Key: pendingKey(id, o), Value: kbin.AppendBytes(kbin.AppendBytes(value, o.Value), o.Header)}
 }
 
@@ -58,7 +58,7 @@ func (m *Machine) applyPending(key, value []byte) error {
 	if value == nil {
 		return nil
 	}
-	version, restored := v.Int8(), uint64(v.Int64()) != m.config.Founding()
+	version, restored := v.Int8(), uint64(v.Int64()) != m.config.BootstrapID()
 	o := groups.PendingOffset{Key: []byte(name), Value: bytes.Clone(v.Bytes()), Header: bytes.Clone(v.Bytes())}
 	if !k.Ok() || !v.Ok() || version != recordVersion {
 		return errors.New("the record of a pending offset is malformed")

@@ -78,7 +78,7 @@ func (m *Machine) put(c *statelog.Change, now time.Time, id string, next *record
 	if next.state != Ongoing {
 		offsets = m.dropPending(c, id)
 	}
-	r := batch.Record{Key: []byte(keyPrefix + id), Value: next.encode(m.config.Founding())}
+	r := batch.Record{Key: []byte(keyPrefix + id), Value: next.encode(m.config.BootstrapID())}
 	mark := func(kind catalog.MarkerKind, p Producer) {
 		r.Headers = append(r.Headers, catalog.Marker{Kind: kind, Producer: p.ID, Epoch: p.Epoch}.Header())
 	}
@@ -97,9 +97,9 @@ func (m *Machine) put(c *statelog.Change, now time.Time, id string, next *record
 }
 
 // encode returns the value of a record that the cluster with this founding writes.
-func (r *record) encode(founding uint64) []byte {
+func (r *record) encode(bootstrap uint64) []byte {
 	b := append(make([]byte, 0, 96), recordVersion, byte(r.state))
-	b = kbin.AppendInt64(b, int64(founding))
+	b = kbin.AppendInt64(b, int64(bootstrap))
 	b = kbin.AppendInt16(kbin.AppendInt64(b, r.producer.ID), r.producer.Epoch)
 	b = kbin.AppendInt16(kbin.AppendInt64(b, r.previous.ID), r.previous.Epoch)
 	b = kbin.AppendInt32(b, int32(r.timeout.Milliseconds()))
@@ -114,10 +114,10 @@ func (r *record) encode(founding uint64) []byte {
 }
 
 // decode undoes encode. The result does not refer to value.
-func decode(value []byte) (r record, founding uint64, ok bool) {
+func decode(value []byte) (r record, bootstrap uint64, ok bool) {
 	b := kbin.Reader{Src: value}
 	version := b.Int8()
-	r.state, founding = State(b.Int8()), uint64(b.Int64())
+	r.state, bootstrap = State(b.Int8()), uint64(b.Int64())
 	r.producer, r.previous = Producer{b.Int64(), b.Int16()}, Producer{b.Int64(), b.Int16()}
 	r.timeout, r.started, r.changed = time.Duration(b.Int32())*time.Millisecond, b.Int64(), b.Int64()
 	r.owner, r.withOffsets = b.String(), b.Bool()
@@ -127,7 +127,7 @@ func decode(value []byte) (r record, founding uint64, ok bool) {
 		r.partitions = append(r.partitions, last)
 	}
 	r.offsetBytes = int(b.Int32())
-	return r, founding, b.Ok() && version == recordVersion && r.state <= Aborted
+	return r, bootstrap, b.Ok() && version == recordVersion && r.state <= Aborted
 }
 
 // Apply implements statelog.Machine.
@@ -147,11 +147,11 @@ func (m *Machine) Apply(r *batch.Record) error {
 	if r.Value == nil {
 		return nil
 	}
-	next, founding, ok := decode(r.Value)
+	next, bootstrap, ok := decode(r.Value)
 	if !ok {
 		return fmt.Errorf("the record of the transactional id %q is malformed", id)
 	}
-	e := &entry{id: string(id), record: next, restored: founding != m.config.Founding()}
+	e := &entry{id: string(id), record: next, restored: bootstrap != m.config.BootstrapID()}
 	if e.restored && e.state == Ongoing { // the new cluster's first checkpoint has aborted it
 		e.end(Aborted)
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/replication/statelog"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -28,8 +28,8 @@ var ErrNeedsProducerID = errors.New("the transactional id needs a new producer i
 
 // Faults for the limits.
 var (
-	errMemory  = fault.New(fault.Overloaded, "the open transactions of this user have reached their share of --max-memory")
-	errAborted = fault.New(fault.Overloaded, "too many aborted transactions wait for their removal from all nodes: see \"zue-client doctor\"")
+	errMemory  = errcode.New(errcode.Overloaded, "the open transactions of this user have reached their share of --max-memory")
+	errAborted = errcode.New(errcode.Overloaded, "too many aborted transactions wait for their removal from all nodes: see \"zue-client doctor\"")
 )
 
 // Request has the fields that all requests about a transaction have.
@@ -71,11 +71,11 @@ func (e *entry) isPrevious(p Producer) bool {
 func (m *Machine) current(r *Request) (*entry, error) {
 	switch e := m.ids[r.ID]; {
 	case r.ID == "":
-		return nil, fault.InvalidRequest
+		return nil, errcode.InvalidRequest
 	case e == nil || e.producer.ID != r.Producer.ID:
-		return nil, fault.WrongProducerID
+		return nil, errcode.WrongProducerID
 	case !e.isCurrent(r.Producer):
-		return nil, fault.ProducerFenced
+		return nil, errcode.ProducerFenced
 	default:
 		return e, nil
 	}
@@ -100,7 +100,7 @@ func (m *Machine) Init(now time.Time, r Request, timeout time.Duration, owner st
 	case e.isPrevious(r.Producer):
 		next = e.record
 	default:
-		return c, NoProducer, fault.ProducerFenced
+		return c, NoProducer, errcode.ProducerFenced
 	}
 	if err := r.renew(&next); err != nil {
 		return c, NoProducer, err
@@ -184,7 +184,7 @@ func (m *Machine) Add(now time.Time, r Request, partitions []uint32, withOffsets
 	slices.Sort(next.partitions)
 	next.partitions = slices.Compact(next.partitions)
 	if len(next.partitions) > catalog.MaxTransactionPartitions {
-		return c, fault.InvalidRequest
+		return c, errcode.InvalidRequest
 	}
 	return m.grow(now, r.ID, &next)
 }
@@ -197,7 +197,7 @@ func (m *Machine) AddOffsets(now time.Time, r Request, group string, commit *gro
 		return c, err
 	}
 	if !r.V2 && !e.withOffsets {
-		return c, fault.NotInTransaction
+		return c, errcode.NotInTransaction
 	}
 	next, err := m.begin(now, e)
 	if err != nil {
@@ -212,7 +212,7 @@ func (m *Machine) AddOffsets(now time.Time, r Request, group string, commit *gro
 		}
 	}
 	if next.offsetBytes > maxOffsetBytes {
-		return c, fault.CommitTooLarge
+		return c, errcode.CommitTooLarge
 	}
 	if !e.withOffsets || next.offsetBytes != e.offsetBytes {
 		if c, err = m.grow(now, r.ID, &next); err != nil {
@@ -220,7 +220,7 @@ func (m *Machine) AddOffsets(now time.Time, r Request, group string, commit *gro
 		}
 	}
 	for _, o := range offsets {
-		c.Control = append(c.Control, pendingRecord(r.ID, o, m.config.Founding()))
+		c.Control = append(c.Control, pendingRecord(r.ID, o, m.config.BootstrapID()))
 	}
 	return c, refused
 }
@@ -244,7 +244,7 @@ func (m *Machine) End(now time.Time, r Request, outcome State) (c statelog.Chang
 	next := e.record
 	switch {
 	case retry && e.state != outcome, !retry && e.state != Ongoing && outcome == Committed:
-		return c, NoProducer, fault.TransactionState
+		return c, NoProducer, errcode.TransactionState
 	case retry && e.producer.Epoch < exhausted:
 		return c, e.producer, nil
 	case !retry && e.state != Ongoing: // the client cannot know whether one of its requests is still on the way
@@ -263,8 +263,8 @@ func (m *Machine) End(now time.Time, r Request, outcome State) (c statelog.Chang
 	return c, next.producer, nil
 }
 
-// EndsWithoutRoom reports whether an id has an open transaction whose end with this outcome suits [statelog.Leader.Force].
-func (m *Machine) EndsWithoutRoom(id string, outcome State) bool {
+// EndsWithoutFreeSpace reports whether an id has an open transaction whose end with this outcome suits [statelog.Leader.Force].
+func (m *Machine) EndsWithoutFreeSpace(id string, outcome State) bool {
 	e := m.open[id]
 	return e != nil && (outcome == Aborted || e.offsetBytes == 0)
 }

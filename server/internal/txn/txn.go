@@ -50,9 +50,9 @@ type Config struct {
 	Retention time.Duration
 	// Elected is when the node began to lead. No timeout counts from an earlier time.
 	Elected time.Time
-	// Founding and MayBegin are the methods of the node's catalog.
-	Founding func() uint64
-	MayBegin func(producer int64) bool
+	// BootstrapID and MayBegin are the methods of the node's catalog.
+	BootstrapID func() uint64
+	MayBegin    func(producer int64) bool
 }
 
 // Machine has all transactional ids, and all groups. It implements [statelog.Machine].
@@ -81,7 +81,7 @@ type entry struct {
 // New returns a machine without ids.
 func New(g *groups.Machine, c Config) *Machine {
 	if planted.Bug("producer survives restore") {
-		c.Founding = func() uint64 { return 0 }
+		c.BootstrapID = func() uint64 { return 0 }
 	}
 	return &Machine{
 		Machine: g, config: c, ids: map[string]*entry{}, open: map[string]*entry{}, idle: map[string]*list.List{},

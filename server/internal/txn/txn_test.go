@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/replication/statelog"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage/batch"
@@ -27,10 +27,10 @@ const (
 // story is a machine with its log and its clock.
 type story struct {
 	*Machine
-	t        *testing.T
-	log      []batch.Record
-	now      time.Time
-	founding uint64
+	t         *testing.T
+	log       []batch.Record
+	now       time.Time
+	bootstrap uint64
 }
 
 func newStory(t *testing.T) *story {
@@ -43,7 +43,7 @@ func newStory(t *testing.T) *story {
 func (s *story) load(elected time.Time) {
 	quota := func() *limit.Quota { return limit.NewQuota(memory, new(limit.Counter)) }
 	s.Machine = New(groups.New(groups.Config{Members: quota(), Offsets: quota()}), Config{
-		Memory: quota(), Retention: retention, Elected: elected, Founding: func() uint64 { return s.founding }, MayBegin: func(int64) bool { return true },
+		Memory: quota(), Retention: retention, Elected: elected, BootstrapID: func() uint64 { return s.bootstrap }, MayBegin: func(int64) bool { return true },
 	})
 	for i := range s.log {
 		require.NoError(s.t, s.Apply(&s.log[i]))
@@ -99,7 +99,7 @@ func TestTimeouts(t *testing.T) {
 	require.NoError(t, s.add(r, 2), "an election starts the timeout again")
 	s.load(elected)
 	s.pass(time.Millisecond)
-	require.ErrorIs(t, s.add(r, 3), fault.ProducerFenced, "neither a partition nor a new machine does")
+	require.ErrorIs(t, s.add(r, 3), errcode.ProducerFenced, "neither a partition nor a new machine does")
 	require.Equal(t, Ended{Aborts: 1, Timeouts: 1}, s.Stats(s.now).Ended)
 }
 
@@ -111,7 +111,7 @@ func TestTimeoutInTheLastEpoch(t *testing.T) {
 	}
 	require.NoError(t, s.add(r, 1))
 	s.pass(2 * timeout)
-	require.ErrorIs(t, s.add(Request{ID: "a", Producer: Producer{r.Producer.ID, exhausted}}, 1), fault.ProducerFenced)
+	require.ErrorIs(t, s.add(Request{ID: "a", Producer: Producer{r.Producer.ID, exhausted}}, 1), errcode.ProducerFenced)
 	_, err := s.finish(r, Aborted)
 	require.ErrorIs(t, err, ErrNeedsProducerID)
 	for _, r.NewID = range []*int64{new(int64(77)), nil} {
@@ -128,7 +128,7 @@ func TestIdleIDsExpire(t *testing.T) {
 	require.Len(t, s.ids, 2)
 	require.NoError(t, s.add(used, 1))
 	s.pass(time.Second)
-	require.ErrorIs(t, s.add(idle, 1), fault.WrongProducerID)
+	require.ErrorIs(t, s.add(idle, 1), errcode.WrongProducerID)
 	require.NoError(t, s.add(used, 2))
 	s.pass(timeout)
 	s.pass(2 * retention)
@@ -144,7 +144,7 @@ func TestFloodOfIDs(t *testing.T) {
 	}
 	s.load(s.now)
 	require.Less(t, s.Stats(s.now).Memory, int64(memory*76/100))
-	require.ErrorIs(t, s.add(first, 1), fault.WrongProducerID)
+	require.ErrorIs(t, s.add(first, 1), errcode.WrongProducerID)
 	require.NoError(t, s.add(open, 2))
 	require.NoError(t, s.add(other, 1))
 
@@ -153,7 +153,7 @@ func TestFloodOfIDs(t *testing.T) {
 		many = append(many, p)
 	}
 	before := len(s.ids)
-	require.ErrorIs(t, s.add(open, many...), fault.Overloaded)
+	require.ErrorIs(t, s.add(open, many...), errcode.Overloaded)
 	require.Len(t, s.ids, before, "no id expires in vain")
 }
 
@@ -176,15 +176,15 @@ func TestNewClusterFences(t *testing.T) {
 	s := newStory(t)
 	open, idle := s.start("open", ""), s.start("idle", "")
 	require.NoError(t, s.addOffset(open, 1))
-	s.founding++
+	s.bootstrap++
 	s.load(s.now)
 	require.False(t, s.Unstable("g", groups.Partition{}))
 	for _, r := range []Request{open, idle} {
-		require.ErrorIs(t, s.add(r, 1), fault.ProducerFenced)
+		require.ErrorIs(t, s.add(r, 1), errcode.ProducerFenced)
 		_, err := s.finish(r, Committed)
-		require.ErrorIs(t, err, fault.ProducerFenced)
+		require.ErrorIs(t, err, errcode.ProducerFenced)
 		_, _, err = s.Init(s.now, r, timeout, "")
-		require.ErrorIs(t, err, fault.ProducerFenced)
+		require.ErrorIs(t, err, errcode.ProducerFenced)
 		require.NotEqual(t, r.Producer.ID, s.start(r.ID, "").Producer.ID, "the old producer may have any later epoch")
 	}
 	require.Empty(t, s.pending)
@@ -240,7 +240,7 @@ func TestNoFurtherPartitionsAtTheLimitOfAborts(t *testing.T) {
 	r := s.start("a", "")
 	require.NoError(t, s.add(r, 1))
 	s.config.MayBegin = func(int64) bool { return false }
-	require.ErrorIs(t, s.add(r, 2), fault.Overloaded)
+	require.ErrorIs(t, s.add(r, 2), errcode.Overloaded)
 	require.NoError(t, s.add(r, 1))
 	require.NoError(t, s.addOffset(r, 1))
 }

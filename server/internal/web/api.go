@@ -17,7 +17,7 @@ import (
 
 	"github.com/zue-log/zue/internal/recordtext"
 	"github.com/zue-log/zue/server/internal/argument"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 const (
@@ -103,9 +103,9 @@ func keepViolations(ctx huma.Context, _ string, answer any) (any, error) {
 	if !ok {
 		return answer, nil
 	}
-	kind, texts := fault.InvalidRequest, []string{}
+	kind, texts := errcode.InvalidRequest, []string{}
 	if refusal.Status == http.StatusRequestEntityTooLarge {
-		kind = fault.TooLarge
+		kind = errcode.TooLarge
 	}
 	for _, e := range refusal.Errors[:min(len(refusal.Errors), argument.MaxViolations)] {
 		texts = append(texts, fmt.Sprintf("%s: %s", e.Location, e.Message))
@@ -113,7 +113,7 @@ func keepViolations(ctx huma.Context, _ string, answer any) (any, error) {
 	if len(texts) == 0 {
 		texts = append(texts, refusal.Detail)
 	}
-	sessionOf(ctx.Context()).failure = fault.New(kind, "%s", strings.Join(texts, "; "))
+	sessionOf(ctx.Context()).failure = errcode.New(kind, "%s", strings.Join(texts, "; "))
 	return nil, nil
 }
 
@@ -165,7 +165,7 @@ func prepare(ctx huma.Context, next func(huma.Context)) {
 // checkWritable returns a fault if the server refuses all changes.
 func (x *session) checkWritable() error {
 	if x.server.o.ReadOnly {
-		return fault.New(fault.ClusterForbidden, "this server allows no changes over HTTP, because it runs with --console read-only")
+		return errcode.New(errcode.ClusterForbidden, "this server allows no changes over HTTP, because it runs with --console read-only")
 	}
 	return nil
 }
@@ -185,8 +185,8 @@ func (x *session) catchUp(wanted Consistency) error {
 	}
 	if !wanted.Stale {
 		err := x.caller.AwaitCurrent()
-		if errors.Is(err, fault.NotLeader) {
-			return fault.New(fault.NotLeader, "%w; stale=true reads without a leader", err)
+		if errors.Is(err, errcode.NotLeader) {
+			return errcode.New(errcode.NotLeader, "%w; stale=true reads without a leader", err)
 		}
 		return err
 	}

@@ -16,7 +16,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -39,10 +39,10 @@ type (
 	}
 
 	appended struct {
-		Offsets []recordPlace `json:"offsets" doc:"For each record, in the order of the request."`
+		Offsets []recordPosition `json:"offsets" doc:"For each record, in the order of the request."`
 	}
 
-	recordPlace struct {
+	recordPosition struct {
 		Topic     string `json:"topic,omitempty" doc:"Only from /v1/append."`
 		Partition int32  `json:"partition"`
 		Offset    uint64 `json:"offset"`
@@ -67,7 +67,7 @@ func describeBody[T any](routes huma.API, op *huma.Operation) {
 func appendRecords(x *session, in *TopicPath) (appended, error) {
 	var body newRecords
 	if err := recordtext.Decode(x.body, &body); err != nil {
-		return appended{}, fault.New(fault.InvalidRequest, `body: %w; send {"records":[{"value":"..."}]}, or use /v1/append for conditions`, err)
+		return appended{}, errcode.New(errcode.InvalidRequest, `body: %w; send {"records":[{"value":"..."}]}, or use /v1/append for conditions`, err)
 	}
 	offsets, err := x.append([]newAppend{{Topic: in.Topic, Records: body.Records}})
 	for i := range offsets {
@@ -79,10 +79,10 @@ func appendRecords(x *session, in *TopicPath) (appended, error) {
 func appendAll(x *session, _ *struct{}) (appended, error) {
 	var body newAppends
 	if err := recordtext.Decode(x.body, &body); err != nil {
-		return appended{}, fault.New(fault.InvalidRequest, `body: %w; send {"appends":[{"topic":"...","records":[{"value":"..."}]}]}`, err)
+		return appended{}, errcode.New(errcode.InvalidRequest, `body: %w; send {"appends":[{"topic":"...","records":[{"value":"..."}]}]}`, err)
 	}
 	if len(body.Appends) == 0 {
-		return appended{}, fault.New(fault.InvalidRequest, `body: "appends" must have an element`)
+		return appended{}, errcode.New(errcode.InvalidRequest, `body: "appends" must have an element`)
 	}
 	offsets, err := x.append(body.Appends)
 	return appended{offsets}, err
@@ -100,7 +100,7 @@ type entry struct {
 type slot struct{ batch, index int }
 
 // append appends all records or none, and returns their places.
-func (x *session) append(appends []newAppend) ([]recordPlace, error) {
+func (x *session) append(appends []newAppend) ([]recordPosition, error) {
 	e, err := x.newEntry(appends)
 	if err != nil {
 		return nil, err
@@ -108,7 +108,7 @@ func (x *session) append(appends []newAppend) ([]recordPlace, error) {
 	if err := e.submit(&x.caller); err != nil {
 		return nil, err
 	}
-	return e.recordPlaces(), nil
+	return e.recordPositions(), nil
 }
 
 // newEntry checks appends, and chooses the partitions of their records.
@@ -122,7 +122,7 @@ func (x *session) newEntry(appends []newAppend) (*entry, error) {
 		}
 	}
 	e, err := x.collect(appends)
-	dependsOnState := errors.Is(err, fault.InvalidPartitions) || errors.Is(err, fault.TopicForbidden)
+	dependsOnState := errors.Is(err, errcode.InvalidPartitions) || errors.Is(err, errcode.TopicForbidden)
 	if !dependsOnState || x.caller.CaughtUp() {
 		return e, err
 	}
@@ -144,12 +144,12 @@ func (x *session) collect(appends []newAppend) (*entry, error) {
 	return e, nil
 }
 
-// recordPlaces returns the places of the records, once the batches have their offsets.
-func (e *entry) recordPlaces() []recordPlace {
-	places := make([]recordPlace, len(e.places))
+// recordPositions returns the places of the records, once the batches have their offsets.
+func (e *entry) recordPositions() []recordPosition {
+	places := make([]recordPosition, len(e.places))
 	for i, p := range e.places {
 		b := &e.batches[p.batch]
-		places[i] = recordPlace{b.To.Topic(), b.To.Index(), b.First + uint64(p.index)}
+		places[i] = recordPosition{b.To.Topic(), b.To.Index(), b.First + uint64(p.index)}
 	}
 	return places
 }
@@ -173,9 +173,9 @@ var topicName = regexp.MustCompile(`^[a-zA-Z0-9._-]{1,249}$`)
 func (e *entry) add(c *broker.Caller, a *newAppend, now int64) error {
 	partition, err := a.check()
 	if err != nil {
-		return fault.New(fault.InvalidRequest, "append to %.250q: %w", a.Topic, err)
+		return errcode.New(errcode.InvalidRequest, "append to %.250q: %w", a.Topic, err)
 	}
-	if err := c.CheckTopic(api.RightWrite, a.Topic); err != nil {
+	if err := c.CheckTopic(api.PermissionWrite, a.Topic); err != nil {
 		return err
 	}
 	t, err := c.FindTopic(a.Topic)
@@ -192,10 +192,10 @@ func (e *entry) add(c *broker.Caller, a *newAppend, now int64) error {
 		r, err := (*recordtext.Object)(&a.Records[i]).Record(now)
 		switch {
 		case err != nil:
-			return fault.New(fault.InvalidRequest, "record %d for %s: %w", i+1, a.Topic, err)
+			return errcode.New(errcode.InvalidRequest, "record %d for %s: %w", i+1, a.Topic, err)
 		case partition != recordtext.NoPartition:
 			if r.Partition != recordtext.NoPartition && r.Partition != partition {
-				return fault.New(fault.Contradiction, "record %d for %s names partition %d, but its append is for partition %d", i+1, a.Topic, r.Partition, partition)
+				return errcode.New(errcode.Contradiction, "record %d for %s names partition %d, but its append is for partition %d", i+1, a.Topic, r.Partition, partition)
 			}
 			r.Partition = partition
 		case r.Partition != recordtext.NoPartition:
@@ -217,7 +217,7 @@ func (e *entry) add(c *broker.Caller, a *newAppend, now int64) error {
 // expect adds the condition that a partition ends at an offset. It returns the partition, which a topic with only one need not name.
 func (e *entry) expect(t broker.Topic, partition int, end uint64) (int, error) {
 	if partition == recordtext.NoPartition && len(t.Partitions) > 1 {
-		return 0, fault.New(fault.InvalidPartitions, `"expected_offset" needs "partition", because %s has %s`, t.Name, units.Count(len(t.Partitions), "partition"))
+		return 0, errcode.New(errcode.InvalidPartitions, `"expected_offset" needs "partition", because %s has %s`, t.Name, units.Count(len(t.Partitions), "partition"))
 	}
 	partition = max(partition, 0)
 	at, err := e.batchFor(t, partition)
@@ -225,7 +225,7 @@ func (e *entry) expect(t broker.Topic, partition int, end uint64) (int, error) {
 		return 0, err
 	}
 	if len(e.records[at]) > 0 {
-		return 0, fault.New(fault.InvalidPartitions, `only the first append to partition %d of %s can have "expected_offset"`, partition, t.Name)
+		return 0, errcode.New(errcode.InvalidPartitions, `only the first append to partition %d of %s can have "expected_offset"`, partition, t.Name)
 	}
 	e.batches[at].Conditional, e.batches[at].EndOffset = true, end
 	return partition, nil
@@ -234,13 +234,13 @@ func (e *entry) expect(t broker.Topic, partition int, end uint64) (int, error) {
 // batchFor returns the position of a partition's batch, and adds one if necessary.
 func (e *entry) batchFor(t broker.Topic, partition int) (int, error) {
 	if partition >= len(t.Partitions) {
-		return 0, fault.New(fault.InvalidPartitions, "partition %d: %s has only the partitions 0 to %d", partition, t.Name, len(t.Partitions)-1)
+		return 0, errcode.New(errcode.InvalidPartitions, "partition %d: %s has only the partitions 0 to %d", partition, t.Name, len(t.Partitions)-1)
 	}
 	if at := slices.Index(e.numbers, t.Partitions[partition]); at >= 0 {
 		return at, nil
 	}
 	if len(e.batches) == wire.MaxAppendBatches {
-		return 0, fault.New(fault.TooLarge, "a request can append to at most %d partitions", wire.MaxAppendBatches)
+		return 0, errcode.New(errcode.TooLarge, "a request can append to at most %d partitions", wire.MaxAppendBatches)
 	}
 	e.numbers = append(e.numbers, t.Partitions[partition])
 	e.batches, e.records = append(e.batches, broker.Batch{To: t.Partition(partition)}), append(e.records, nil)
@@ -252,7 +252,7 @@ func (e *entry) submit(c *broker.Caller) (err error) {
 	if err := e.encode(); err != nil {
 		return err
 	}
-	if err = c.AppendAndWait(e.batches); errors.Is(err, fault.NotAtEnd) {
+	if err = c.AppendAndWait(e.batches); errors.Is(err, errcode.NotAtEnd) {
 		return e.unexpectedEnds()
 	}
 	return err
@@ -265,7 +265,7 @@ func (e *entry) encode() error {
 		size := batch.Size(records, 0)
 		total += size
 		if total > wire.MaxBatchBody {
-			return fault.New(fault.TooLarge, "the records of a request can have at most %d bytes in the log", wire.MaxBatchBody)
+			return errcode.New(errcode.TooLarge, "the records of a request can have at most %d bytes in the log", wire.MaxBatchBody)
 		}
 		b := &e.batches[i]
 		b.Body = batch.Append(make([]byte, 0, size), records, 0)
@@ -288,5 +288,5 @@ func (e *entry) unexpectedEnds() error {
 			detail = fmt.Sprintf("partition %d of %s ends at offset %d, not at %d", b.To.Index(), b.To.Topic(), b.End, b.EndOffset)
 		}
 	}
-	return &endsError{fault.New(fault.NotAtEnd, "%s; nothing was appended", detail), ends}
+	return &endsError{errcode.New(errcode.NotAtEnd, "%s; nothing was appended", detail), ends}
 }

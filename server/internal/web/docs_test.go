@@ -27,13 +27,13 @@ Each server has these metrics at ` + "`/metrics`, besides the usual `go_*` and `
 
 // docs/reference/metrics.md has each metric with its help text.
 func TestMetricsReferencePage(t *testing.T) {
-	st := state{limits: limit.New(limit.Plan{}), letters: []coordinator.GroupCount{{}}}
+	st := state{limits: limit.New(limit.Plan{}), deadLetters: []coordinator.GroupCount{{}}}
 	st.Busiest = []broker.Load{{}}
 	st.dropped = []coordinator.GroupCount{{}}
 	st.dropTotals = map[share.State]uint64{share.Rejected: 0}
 	st.lags = []coordinator.Lag{{Partitions: []coordinator.PartitionLag{{Queue: &coordinator.QueueState{}}}}}
 	st.Limits, st.Refusals = []api.LimitStatus{{}}, []api.RefusalStatus{{}}
-	st.Bucket = &api.BucketStatus{Uploading: true, NewestBase: 1}
+	st.Bucket = &api.BucketStatus{Uploading: true, NewestBaseBackup: 1}
 	st.groups = map[coordinator.GroupClass]int{{}: 0}
 	st.Cluster = &api.ClusterStatus{Nodes: []api.NodeStatus{{Node: 2}}, Replicas: []api.ReplicaStatus{{Lag: new(uint64)}}}
 	m := NewMetrics("")

@@ -8,18 +8,18 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // checkInput refuses a request of which the server would otherwise ignore or misread a part.
 func (x *session) checkInput() error {
 	r := x.request
 	if !utf8.ValidString(r.URL.Path) { // a name reaches the leader as JSON, which would replace these bytes
-		return fault.New(fault.InvalidRequest, "path %.250q: must be UTF-8", r.URL.Path)
+		return errcode.New(errcode.InvalidRequest, "path %.250q: must be UTF-8", r.URL.Path)
 	}
 	for _, name := range []string{"Authorization", "Last-Event-Id"} {
 		if len(r.Header[name]) > 1 {
-			return fault.New(fault.InvalidRequest, "header %s: must occur at most once", name)
+			return errcode.New(errcode.InvalidRequest, "header %s: must occur at most once", name)
 		}
 	}
 	if err := checkQuery(r.URL.RawQuery); err != nil {
@@ -29,7 +29,7 @@ func (x *session) checkInput() error {
 		return nil
 	}
 	if r.Method != http.MethodPost && r.Method != http.MethodPatch {
-		return fault.New(fault.InvalidRequest, "a %s request must not have a body", r.Method)
+		return errcode.New(errcode.InvalidRequest, "a %s request must not have a body", r.Method)
 	}
 	return checkEncoding(r.Header)
 }
@@ -41,14 +41,14 @@ func checkQuery(raw string) error {
 	}
 	query, err := url.ParseQuery(raw)
 	if err != nil {
-		return fault.New(fault.InvalidRequest, "query: %w", err)
+		return errcode.New(errcode.InvalidRequest, "query: %w", err)
 	}
 	for name, values := range query {
 		if len(values) > 1 || values[0] == "" && name != "search" {
-			return fault.New(fault.InvalidRequest, "query.%s: must occur once, and not be empty", name)
+			return errcode.New(errcode.InvalidRequest, "query.%s: must occur once, and not be empty", name)
 		}
 		if !utf8.ValidString(values[0]) {
-			return fault.New(fault.InvalidRequest, "query.%s: must be UTF-8", name)
+			return errcode.New(errcode.InvalidRequest, "query.%s: must be UTF-8", name)
 		}
 	}
 	return nil
@@ -58,7 +58,7 @@ func checkQuery(raw string) error {
 func checkEncoding(header http.Header) error {
 	for _, encoding := range header["Content-Encoding"] {
 		if !strings.EqualFold(encoding, "identity") {
-			return fault.New(unsupportedEncoding, "header Content-Encoding %.50q: send the body uncompressed, without this header", encoding)
+			return errcode.New(unsupportedEncoding, "header Content-Encoding %.50q: send the body uncompressed, without this header", encoding)
 		}
 	}
 	for _, contentType := range header["Content-Type"] {
@@ -67,12 +67,12 @@ func checkEncoding(header http.Header) error {
 		}
 		_, parameters, err := mime.ParseMediaType(contentType)
 		if err != nil {
-			return fault.New(fault.InvalidRequest, "header Content-Type %.100q: %w", contentType, err)
+			return errcode.New(errcode.InvalidRequest, "header Content-Type %.100q: %w", contentType, err)
 		}
 		switch charset := parameters["charset"]; strings.ToLower(charset) {
 		case "", "utf-8", "utf8", "us-ascii":
 		default:
-			return fault.New(unsupportedEncoding, "charset %.50q: send the body as UTF-8", charset)
+			return errcode.New(unsupportedEncoding, "charset %.50q: send the body as UTF-8", charset)
 		}
 	}
 	return nil

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/zue-log/zue/server/internal/auth"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // logIn sets the caller of a request. A proxy may send the requests of several users on one connection. So the connection keeps
@@ -16,9 +16,9 @@ import (
 func (x *session) logIn() error {
 	o, r := &x.server.o, x.request
 	header := r.Header.Get("Authorization")
-	if !o.Users.LoginRequired() { // a node that has not caught up shows its status, but no records
+	if !o.Users.AuthRequired() { // a node that has not caught up shows its status, but no records
 		x.caller = o.Access(&x.Identity, x.Meter)
-		if !o.Users.LoginRequired() {
+		if !o.Users.AuthRequired() {
 			return nil
 		}
 	}
@@ -41,7 +41,7 @@ func (x *session) logIn() error {
 	return x.caller.Err
 }
 
-var errUsersOutdated = fault.New(fault.Overloaded,
+var errUsersOutdated = errcode.New(errcode.Overloaded,
 	"this node does not know these credentials, but has not caught up with a leader, so they may be new: retry, or try another node")
 
 // authenticate is like prove, but says that credentials are wrong only if the node has the newest users. Clients do not retry after
@@ -50,7 +50,7 @@ func (x *session) authenticate(header string) error {
 	o := &x.server.o
 	version := o.Users.Version()
 	err := x.prove(header)
-	if !errors.Is(err, fault.Unauthenticated) || errors.Is(err, auth.ErrNoLogin) {
+	if !errors.Is(err, errcode.Unauthenticated) || errors.Is(err, auth.ErrNoAuth) {
 		return err
 	}
 	observer := o.Access(nil, x.Meter)
@@ -69,19 +69,19 @@ const maxAuthorization = 2 << 10
 // prove logs in with the header Authorization or, without that, with the client's certificate.
 func (x *session) prove(header string) error {
 	if address, ok := x.RemoteAddr().(*net.TCPAddr); !x.Encrypted() && (!ok || !address.IP.IsLoopback()) {
-		return fault.New(fault.TLSRequired, "a login over HTTP needs TLS, because it sends the password or token: give the server a certificate, and use https")
+		return errcode.New(errcode.TLSRequired, "a login over HTTP needs TLS, because it sends the password or token: give the server a certificate, and use https")
 	}
 	scheme, token, _ := strings.Cut(header, " ")
 	switch name, password, basic := x.request.BasicAuth(); {
 	case header == "":
-		return x.LoginCertificate()
+		return x.AuthCertificate()
 	case len(header) > maxAuthorization:
 	case basic:
-		return x.LoginPlain(name, password)
+		return x.AuthPlain(name, password)
 	case strings.EqualFold(scheme, "Bearer"):
-		return x.LoginToken(strings.TrimSpace(token))
+		return x.AuthToken(strings.TrimSpace(token))
 	}
-	return fault.New(fault.Unauthenticated, `the header Authorization must be "Basic" with a name and a password, or "Bearer" with a token`)
+	return errcode.New(errcode.Unauthenticated, `the header Authorization must be "Basic" with a name and a password, or "Bearer" with a token`)
 }
 
 // checkHost refuses a name that a hostile page may have pointed at this server. Browsers never omit the name.
@@ -90,7 +90,7 @@ func (s *Server) checkHost(r *http.Request) error {
 	if r.Host == "" || s.known(host) {
 		return nil
 	}
-	return fault.New(fault.ClusterForbidden, "this server does not know that it is called %q: use its IP address, or start it with --http-host %s", host, host)
+	return errcode.New(errcode.ClusterForbidden, "this server does not know that it is called %q: use its IP address, or start it with --http-host %s", host, host)
 }
 
 // checkOrigin refuses a request that another web page may have sent, unless its origin is listed: see the package comment.
@@ -107,7 +107,7 @@ func (x *session) checkOrigin() error {
 	own := origin == "" || origin == "http://"+r.Host || origin == "https://"+r.Host
 	follows := r.Header.Get("Sec-Fetch-Mode") == "navigate" && !x.changes() // a link
 	if !own || (site == "cross-site" || site == "same-site") && !follows {
-		return fault.New(fault.ClusterForbidden, "another web page may not use this server, unless --http-origin lists it")
+		return errcode.New(errcode.ClusterForbidden, "another web page may not use this server, unless --http-origin lists it")
 	}
 	return nil
 }
@@ -139,6 +139,6 @@ func (s *Server) known(host string) bool {
 		return true
 	}
 	is := func(name string) bool { return host != "" && strings.EqualFold(name, host) }
-	own := s.o.Addresses.Own()
+	own := s.o.Addresses.Overridden()
 	return is(hostName(own.Address)) || is(hostName(own.External)) || slices.ContainsFunc(s.o.Hosts, is)
 }

@@ -22,15 +22,15 @@ const metricTopics = 100
 // Metrics count what a server does, for Prometheus and for the charts of the console. The methods may be called
 // concurrently. They take about 20 ns, and allocate nothing.
 type Metrics struct {
-	registry *prometheus.Registry
-	appends  prometheus.Histogram
-	syncs    prometheus.Histogram
-	records  prometheus.Counter
-	bytes    prometheus.Counter
-	leaders  prometheus.Counter
-	votes    prometheus.Counter
-	answers  *prometheus.CounterVec
-	streams  prometheus.Gauge
+	registry  *prometheus.Registry
+	appends   prometheus.Histogram
+	syncs     prometheus.Histogram
+	records   prometheus.Counter
+	bytes     prometheus.Counter
+	leaders   prometheus.Counter
+	votes     prometheus.Counter
+	responses *prometheus.CounterVec
+	streams   prometheus.Gauge
 }
 
 // latencies are the upper bounds of the buckets of durations, in seconds: from 50 µs to 13 s.
@@ -45,18 +45,18 @@ func NewMetrics(version string) *Metrics {
 		return prometheus.NewCounter(prometheus.CounterOpts{Name: name, Help: help})
 	}
 	m := &Metrics{
-		registry: prometheus.NewRegistry(),
-		appends:  histogram("zue_append_duration_seconds", "Time from the arrival of an append at the leader until it is acknowledged. Appends that share an entry count once."),
-		syncs:    histogram("zue_fsync_duration_seconds", "Time that the disk needs to make appended records durable."),
-		records:  counter("zue_appended_records_total", "Records that this server has acknowledged as the leader."),
-		bytes:    counter("zue_appended_bytes_total", "Size of the batches that this server has acknowledged as the leader."),
-		leaders:  counter("zue_leader_changes_total", "How often this node has seen another leader."),
-		votes:    counter("zue_elections_total", "Elections that this node has started."),
-		answers:  prometheus.NewCounterVec(prometheus.CounterOpts{Name: "zue_http_answers_total", Help: "Answers to HTTP requests, by their status."}, []string{"code"}),
-		streams:  prometheus.NewGauge(prometheus.GaugeOpts{Name: "zue_http_streams", Help: "HTTP clients that follow topics."}),
+		registry:  prometheus.NewRegistry(),
+		appends:   histogram("zue_append_duration_seconds", "Time from the arrival of an append at the leader until it is acknowledged. Appends that share an entry count once."),
+		syncs:     histogram("zue_fsync_duration_seconds", "Time that the disk needs to make appended records durable."),
+		records:   counter("zue_appended_records_total", "Records that this server has acknowledged as the leader."),
+		bytes:     counter("zue_appended_bytes_total", "Size of the batches that this server has acknowledged as the leader."),
+		leaders:   counter("zue_leader_changes_total", "How often this node has seen another leader."),
+		votes:     counter("zue_elections_total", "Elections that this node has started."),
+		responses: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "zue_http_responses_total", Help: "Answers to HTTP requests, by their status."}, []string{"code"}),
+		streams:   prometheus.NewGauge(prometheus.GaugeOpts{Name: "zue_http_streams", Help: "HTTP clients that follow topics."}),
 	}
-	m.answers.WithLabelValues("200") // so that the metric exists from the start
-	m.registry.MustRegister(m.appends, m.syncs, m.records, m.bytes, m.leaders, m.votes, m.answers, m.streams,
+	m.responses.WithLabelValues("200") // so that the metric exists from the start
+	m.registry.MustRegister(m.appends, m.syncs, m.records, m.bytes, m.leaders, m.votes, m.responses, m.streams,
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Name: "zue_build_info", Help: "Always 1. The labels have the version, and the commit if it is known.", ConstLabels: prometheus.Labels{"version": version, "commit": program.Commit()},
@@ -80,7 +80,7 @@ func (m *Metrics) LeaderChanged() { m.leaders.Inc() }
 // Campaigned counts an election that this node has started.
 func (m *Metrics) Campaigned() { m.votes.Inc() }
 
-func (m *Metrics) answered(status int) { m.answers.WithLabelValues(strconv.Itoa(status)).Inc() }
+func (m *Metrics) answered(status int) { m.responses.WithLabelValues(strconv.Itoa(status)).Inc() }
 
 // state is the state of a server at a scrape.
 type state struct {
@@ -91,7 +91,7 @@ type state struct {
 	// Memory in bytes.
 	requests, members, offsets int64
 	lags                       []coordinator.Lag
-	letters, dropped           []coordinator.GroupCount
+	deadLetters, dropped       []coordinator.GroupCount
 	dropTotals                 map[share.State]uint64
 	groups                     map[coordinator.GroupClass]int
 }
@@ -111,8 +111,8 @@ func (s *state) collectPlain(out chan<- prometheus.Metric) {
 	total := func(name, help string, value float64) {
 		out <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, nil), prometheus.CounterValue, value)
 	}
-	total("zue_failed_logins_total", "Logins with a wrong name, password or token.", float64(s.Security.FailedLogins))
-	gauge("zue_guest_connections", "Connections before their TLS handshake or login.", float64(s.Security.Guests))
+	total("zue_failed_authentications_total", "Logins with a wrong name, password or token.", float64(s.Security.FailedAuthentications))
+	gauge("zue_unauthenticated_connections", "Connections before their TLS handshake or login.", float64(s.Security.UnauthenticatedConns))
 	gauge("zue_certificate_expiry_timestamp_seconds", "Unix time at which the first certificate expires, of the node or of a CA; 0 without TLS.", float64(s.Security.FirstExpiry))
 	gauge("zue_log_cut_files", "Files with bytes that were cut from the log after a crash, and not dismissed yet.", float64(len(s.CutFiles)))
 	gauge("zue_log_first_offset", "Global offset of the oldest record.", float64(s.FirstOffset))
@@ -170,7 +170,7 @@ func (s *state) collectPlain(out chan<- prometheus.Metric) {
 	gauge("zue_is_leader", "1 if this server leads.", truth(s.Role == api.RoleLeader || s.Role == api.RoleAlone))
 	gauge("zue_has_leader", "1 if this server knows which node leads.", truth(s.Cluster.Leader != 0))
 	total("zue_failed_repairs_total", "Repairs that this node has given up, until it finds the damage again.", float64(s.Cluster.FailedRepairs))
-	gauge("zue_damaged_places", "Damaged places in the log that are not repaired yet.", float64(s.Cluster.Damaged))
+	gauge("zue_damaged_ranges", "Damaged places in the log that are not repaired yet.", float64(s.Cluster.Damaged))
 	b := s.Bucket
 	if b == nil {
 		return
@@ -192,15 +192,15 @@ func (s *state) collectPlain(out chan<- prometheus.Metric) {
 	gauge("zue_bucket_lag_seconds", "Age of the oldest acknowledged change that a restore would lack, or 0; only on the leader. It counts at most from the election.", b.LagSeconds)
 	gauge("zue_bucket_failing", "1 if the last attempt to upload or to delete has failed; only on the leader.", truth(b.Problem != ""))
 	gauge("zue_bucket_refused", "1 if the leader uploads nothing, because it is the wrong bucket or another server uses it; only on the leader.", truth(b.Refused))
-	gauge("zue_bucket_needs_base", "1 if the lag ends only when a new base is complete; only on the leader.", truth(b.NeedsBase))
+	gauge("zue_bucket_needs_base_backup", "1 if the lag ends only when a new base is complete; only on the leader.", truth(b.NeedsBaseBackup))
 	gauge("zue_bucket_damaged", "1 if the last listing of the bucket, or the scrub, has shown a missing or damaged object; only on the leader.", truth(b.Damage != ""))
 	gauge("zue_tier_backlog_bytes", "Bytes that have outlived their local retention, and are not in an object yet; only on the leader.", float64(b.Tier.BacklogBytes))
 	gauge("zue_tier_lag_seconds", "How long a partition has had an upload due, without a break; only on the leader.", b.Tier.LagSeconds)
 	gauge("zue_tier_failing", "1 if the last attempt to upload, copy or delete tiered objects has failed; only on the leader.", truth(b.Tier.Problem != ""))
 	gauge("zue_tier_copying_objects", "Objects that are left to copy from a former bucket; only on the leader.", float64(b.Tier.Copying))
 	gauge("zue_tier_missing_objects", "Tiered objects that are missing or damaged; only on the leader.", float64(b.Tier.Missing))
-	if b.NewestBase != 0 {
-		gauge("zue_bucket_newest_base_timestamp_seconds", "Unix time of the newest base; only on a leader that knows a base.", float64(b.NewestBase)/1000)
+	if b.NewestBaseBackup != 0 {
+		gauge("zue_bucket_newest_base_backup_timestamp_seconds", "Unix time of the newest base; only on a leader that knows a base.", float64(b.NewestBaseBackup)/1000)
 		gauge("zue_bucket_stored_bytes", "Size of the bucket's objects; only on a leader that knows a base.", float64(b.StoredBytes))
 	}
 }
@@ -240,7 +240,7 @@ func (s *Server) state(showIDs bool) *state {
 	st := &state{Usage: s.o.Monitor.Usage(metricTopics), limits: s.o.Limits, sentBytes: s.o.SentBytes(), lags: s.o.Groups.Lags(), showIDs: showIDs}
 	st.requests, _ = s.o.Limits.Requests.Usage()
 	st.groups = s.o.Groups.CountGroups()
-	st.letters = coordinator.LargestCounts(s.o.Groups.UnwrittenLetters())
+	st.deadLetters = coordinator.LargestCounts(s.o.Groups.UnwrittenDeadLetters())
 	st.dropped = coordinator.LargestCounts(s.o.Groups.DroppedJobs())
 	st.dropTotals = s.o.Groups.DropTotals()
 	st.members, st.offsets = s.o.Groups.Memory()
@@ -279,7 +279,7 @@ func (c stateCollector) Collect(out chan<- prometheus.Metric) {
 	for class, n := range s.groups {
 		send(groupCount, prometheus.GaugeValue, float64(n), class.Type, class.State)
 	}
-	for _, l := range s.letters {
+	for _, l := range s.deadLetters {
 		send(deadLetters, prometheus.GaugeValue, float64(l.Records), l.Group)
 	}
 	for _, d := range s.dropped {

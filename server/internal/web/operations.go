@@ -17,7 +17,7 @@ import (
 	"github.com/zue-log/zue/internal/recordtext"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // staleParameter is the name of [Consistency.Stale] in a query.
@@ -103,7 +103,7 @@ func (r route) prepare(x *session, members map[string]json.RawMessage) error {
 	if r.readsOwnCopy() {
 		stale := cmp.Or(x.request.URL.Query().Get(staleParameter), "false")
 		if stale != "true" && stale != "false" {
-			return fault.New(fault.InvalidRequest, "query.%s: must be true or false", staleParameter)
+			return errcode.New(errcode.InvalidRequest, "query.%s: must be true or false", staleParameter)
 		}
 		return x.catchUp(Consistency{Stale: stale == "true"})
 	}
@@ -123,13 +123,13 @@ func (r route) bodyMembers(body []byte) (map[string]json.RawMessage, error) {
 		return members, nil
 	}
 	if len(body) > maxChangeBytes {
-		return nil, fault.New(fault.TooLarge, "the body of this request can have at most %d bytes", maxChangeBytes)
+		return nil, errcode.New(errcode.TooLarge, "the body of this request can have at most %d bytes", maxChangeBytes)
 	}
 	if err := recordtext.Decode(body, &members); err != nil {
-		return nil, fault.New(fault.InvalidRequest, "the body %w", err)
+		return nil, errcode.New(errcode.InvalidRequest, "the body %w", err)
 	}
 	if members == nil {
-		return nil, fault.New(fault.InvalidRequest, "the body must be a JSON object")
+		return nil, errcode.New(errcode.InvalidRequest, "the body must be a JSON object")
 	}
 	return members, nil
 }
@@ -142,12 +142,12 @@ func (r route) addParameters(members map[string]json.RawMessage, request *http.R
 			continue
 		}
 		if members[name] != nil {
-			return fault.New(fault.InvalidRequest, "body.%s: belongs in the path", name)
+			return errcode.New(errcode.InvalidRequest, "body.%s: belongs in the path", name)
 		}
 		text := request.PathValue(name)
 		if alias := r.alias(name); alias != "" && query.Has(alias) {
 			if text != "-" {
-				return fault.New(fault.Contradiction, "both the path and the query name a %s: write - in the path", name)
+				return errcode.New(errcode.Contradiction, "both the path and the query name a %s: write - in the path", name)
 			}
 			text = query.Get(alias)
 			query.Del(alias)
@@ -159,7 +159,7 @@ func (r route) addParameters(members map[string]json.RawMessage, request *http.R
 	}
 	for name := range query {
 		if r.hasBody() || properties[name] == nil || r.inPath(name) {
-			return fault.New(fault.InvalidRequest, "query.%s: unknown query parameter", name)
+			return errcode.New(errcode.InvalidRequest, "query.%s: unknown query parameter", name)
 		}
 		members[name] = parameterJSON(properties[name], query.Get(name))
 	}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // problem is the answer to a request that has failed (RFC 9457).
@@ -38,9 +38,9 @@ func (e *endsError) Unwrap() error { return e.error }
 
 // Kinds of faults that only HTTP has.
 const (
-	unknownPath         fault.Kind = "unknown path"
-	unknownMethod       fault.Kind = "unknown method"
-	unsupportedEncoding fault.Kind = "unsupported encoding"
+	unknownPath         errcode.Kind = "unknown path"
+	unknownMethod       errcode.Kind = "unknown method"
+	unsupportedEncoding errcode.Kind = "unsupported encoding"
 )
 
 // problemType is a type of problem, and the kinds of faults that have it.
@@ -48,46 +48,46 @@ type problemType struct {
 	name   string
 	status int
 	title  string
-	kinds  []fault.Kind
+	kinds  []errcode.Kind
 }
 
 // problemTypes has the types that docs/reference/http.md lists. The last one is for all other kinds.
 var problemTypes = []problemType{
-	{"invalid-request", http.StatusBadRequest, "The request is malformed", []fault.Kind{fault.InvalidRequest}},
-	{"unauthenticated", http.StatusUnauthorized, "A valid login is required", []fault.Kind{fault.Unauthenticated}},
-	{"forbidden", http.StatusForbidden, "The request is not allowed", []fault.Kind{
-		fault.TLSRequired, fault.TopicForbidden, fault.GroupForbidden, fault.TransactionalIDForbidden, fault.ClusterForbidden,
+	{"invalid-request", http.StatusBadRequest, "The request is malformed", []errcode.Kind{errcode.InvalidRequest}},
+	{"unauthenticated", http.StatusUnauthorized, "A valid login is required", []errcode.Kind{errcode.Unauthenticated}},
+	{"forbidden", http.StatusForbidden, "The request is not allowed", []errcode.Kind{
+		errcode.TLSRequired, errcode.TopicForbidden, errcode.GroupForbidden, errcode.TransactionalIDForbidden, errcode.ClusterForbidden,
 	}},
-	{"not-found", http.StatusNotFound, "The path, topic, partition, group or user does not exist", []fault.Kind{
-		unknownPath, fault.UnknownTopic, fault.UnknownGroup, fault.UnknownTransactionalID, fault.UnknownUser,
+	{"not-found", http.StatusNotFound, "The path, topic, partition, group or user does not exist", []errcode.Kind{
+		unknownPath, errcode.UnknownTopic, errcode.UnknownGroup, errcode.UnknownTransactionalID, errcode.UnknownUser,
 	}},
-	{"method-not-allowed", http.StatusMethodNotAllowed, "The path does not have this method", []fault.Kind{unknownMethod}},
-	{"unexpected-offset", http.StatusConflict, "A partition does not end at the expected offset", []fault.Kind{fault.NotAtEnd}},
-	{"out-of-range", http.StatusConflict, "The log does not have this position", []fault.Kind{fault.OutOfRange}},
-	{"topic-exists", http.StatusConflict, "The topic exists", []fault.Kind{fault.TopicExists}},
-	{"group-not-empty", http.StatusConflict, "The group has members", []fault.Kind{fault.GroupNotEmpty, fault.Subscribed}},
-	{"invalid-receipt", http.StatusConflict, "A receipt is not valid", []fault.Kind{fault.NotLocked}},
-	{"too-large", http.StatusRequestEntityTooLarge, "The request is too large", []fault.Kind{fault.TooLarge, fault.CommitTooLarge}},
-	{"unsupported-encoding", http.StatusUnsupportedMediaType, "The body is not uncompressed UTF-8", []fault.Kind{unsupportedEncoding}},
-	{"refused", http.StatusUnprocessableEntity, "The request is well-formed, but breaks a rule", []fault.Kind{
-		fault.InvalidRecord, fault.NoKey, fault.InvalidTimestamp, fault.InvalidTopic, fault.InvalidPartitions, fault.InvalidSetting, fault.InvalidGroup,
-		fault.InvalidAcknowledgement, fault.Importing, fault.InvalidUser, fault.ChangeRefused, fault.Contradiction,
+	{"method-not-allowed", http.StatusMethodNotAllowed, "The path does not have this method", []errcode.Kind{unknownMethod}},
+	{"unexpected-offset", http.StatusConflict, "A partition does not end at the expected offset", []errcode.Kind{errcode.NotAtEnd}},
+	{"out-of-range", http.StatusConflict, "The log does not have this position", []errcode.Kind{errcode.OutOfRange}},
+	{"topic-exists", http.StatusConflict, "The topic exists", []errcode.Kind{errcode.TopicExists}},
+	{"group-not-empty", http.StatusConflict, "The group has members", []errcode.Kind{errcode.GroupNotEmpty, errcode.Subscribed}},
+	{"invalid-receipt", http.StatusConflict, "A receipt is not valid", []errcode.Kind{errcode.NotLocked}},
+	{"too-large", http.StatusRequestEntityTooLarge, "The request is too large", []errcode.Kind{errcode.TooLarge, errcode.CommitTooLarge}},
+	{"unsupported-encoding", http.StatusUnsupportedMediaType, "The body is not uncompressed UTF-8", []errcode.Kind{unsupportedEncoding}},
+	{"refused", http.StatusUnprocessableEntity, "The request is well-formed, but breaks a rule", []errcode.Kind{
+		errcode.InvalidRecord, errcode.NoKey, errcode.InvalidTimestamp, errcode.InvalidTopic, errcode.InvalidPartitions, errcode.InvalidSetting, errcode.InvalidGroup,
+		errcode.InvalidAcknowledgement, errcode.Importing, errcode.InvalidUser, errcode.ChangeRefused, errcode.Contradiction,
 	}},
-	{"unavailable", http.StatusServiceUnavailable, "The node cannot do this now", []fault.Kind{
-		fault.NotLeader, fault.NotEnoughReplicas, fault.Overloaded, fault.SearchTooLong, fault.NotCoordinator, fault.CoordinatorUnavailable, fault.GroupFull,
-		fault.BucketUnavailable,
+	{"unavailable", http.StatusServiceUnavailable, "The node cannot do this now", []errcode.Kind{
+		errcode.NotLeader, errcode.NotEnoughReplicas, errcode.Overloaded, errcode.SearchTooLong, errcode.NotCoordinator, errcode.CoordinatorUnavailable, errcode.GroupFull,
+		errcode.BucketUnavailable,
 	}},
-	{"no-outcome", http.StatusGatewayTimeout, "The cluster has not confirmed this", []fault.Kind{fault.QuorumFailed, fault.Timeout}},
-	{"disk-full", http.StatusInsufficientStorage, "The disk is full", []fault.Kind{fault.DiskFull}},
+	{"no-outcome", http.StatusGatewayTimeout, "The cluster has not confirmed this", []errcode.Kind{errcode.QuorumFailed, errcode.Timeout}},
+	{"disk-full", http.StatusInsufficientStorage, "The disk is full", []errcode.Kind{errcode.DiskFull}},
 	{"server-failure", http.StatusInternalServerError, "The server has failed", nil},
 }
 
 // uncertain has the kinds of faults after which a change may have been made.
-var uncertain = []fault.Kind{fault.IO, fault.QuorumFailed, fault.Timeout, fault.NotCoordinator, fault.CoordinatorUnavailable}
+var uncertain = []errcode.Kind{errcode.IO, errcode.QuorumFailed, errcode.Timeout, errcode.NotCoordinator, errcode.CoordinatorUnavailable}
 
 // problemOf returns the problem for an error. changes says that the request may be a change.
 func problemOf(err error, changes bool) problem {
-	f, t := fault.Of(err), &problemTypes[len(problemTypes)-1]
+	f, t := errcode.Of(err), &problemTypes[len(problemTypes)-1]
 	if i := slices.IndexFunc(problemTypes, func(t problemType) bool { return slices.Contains(t.kinds, f.Kind) }); i >= 0 {
 		t = &problemTypes[i]
 	}

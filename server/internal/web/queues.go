@@ -14,7 +14,7 @@ import (
 	"github.com/zue-log/zue/internal/recordtext"
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/server/internal/coordinator"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/share"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -56,8 +56,8 @@ type (
 	}
 
 	acknowledged struct {
-		Offsets    []recordPlace `json:"offsets" nullable:"false" doc:"For each appended record, in the order of the request."`
-		LockMillis int64         `json:"lock_ms" doc:"How long the renewed locks last."`
+		Offsets    []recordPosition `json:"offsets" nullable:"false" doc:"For each appended record, in the order of the request."`
+		LockMillis int64            `json:"lock_ms" doc:"How long the renewed locks last."`
 	}
 )
 
@@ -130,7 +130,7 @@ func (receipt) Schema(huma.Registry) *huma.Schema {
 func (text receipt) parse() (coordinator.Receipt, error) {
 	parts := receiptPattern.FindStringSubmatch(string(text))
 	if parts == nil {
-		return coordinator.Receipt{}, fault.New(fault.InvalidRequest, "%.80q is no receipt: send the text that receive has returned", text)
+		return coordinator.Receipt{}, errcode.New(errcode.InvalidRequest, "%.80q is no receipt: send the text that receive has returned", text)
 	}
 	place, _ := base64.RawURLEncoding.DecodeString(parts[2]) // the pattern has only its digits
 	return coordinator.Receipt{Holder: parts[1], Partition: binary.BigEndian.Uint32(place), Offset: min(binary.BigEndian.Uint64(place[4:]), math.MaxInt64)}, nil
@@ -139,7 +139,7 @@ func (text receipt) parse() (coordinator.Receipt, error) {
 func acknowledge(x *session, in *GroupPath) (out acknowledged, err error) {
 	var body acknowledgement
 	if err := recordtext.Decode(x.body, &body); err != nil {
-		return out, fault.New(fault.InvalidRequest, `body: %w; send {"accept":["RECEIPT"]} or {"release":["RECEIPT"],"delay":"5s"}`, err)
+		return out, errcode.New(errcode.InvalidRequest, `body: %w; send {"accept":["RECEIPT"]} or {"release":["RECEIPT"],"delay":"5s"}`, err)
 	}
 	a := coordinator.Acknowledgement{Group: in.Group}
 	if a.Outcomes, err = body.outcomes(); err != nil {
@@ -149,7 +149,7 @@ func acknowledge(x *session, in *GroupPath) (out acknowledged, err error) {
 		return out, err
 	}
 	if slices.ContainsFunc(body.Appends, func(a newAppend) bool { return a.ExpectedOffset != nil }) {
-		return out, fault.New(fault.InvalidAcknowledgement, `the appends of an acknowledgement cannot have "expected_offset"`)
+		return out, errcode.New(errcode.InvalidAcknowledgement, `the appends of an acknowledgement cannot have "expected_offset"`)
 	}
 	e, err := x.newEntry(body.Appends)
 	if err != nil {
@@ -171,7 +171,7 @@ func acknowledge(x *session, in *GroupPath) (out acknowledged, err error) {
 	for i := range min(len(e.batches), len(result.Offsets)) {
 		e.batches[i].First = result.Offsets[i]
 	}
-	return acknowledged{e.recordPlaces(), result.Lock.Milliseconds()}, nil
+	return acknowledged{e.recordPositions(), result.Lock.Milliseconds()}, nil
 }
 
 func (a *acknowledgement) outcomes() (all []coordinator.ReceiptOutcome, err error) {
@@ -196,14 +196,14 @@ func (a *acknowledgement) delay() (*time.Duration, error) {
 		return nil, nil
 	}
 	if !delayPattern.MatchString(*a.Delay) {
-		return nil, fault.New(fault.InvalidRequest, "delay %.40q: must be a number with the unit ms, s, m or h, such as 10m", *a.Delay)
+		return nil, errcode.New(errcode.InvalidRequest, "delay %.40q: must be a number with the unit ms, s, m or h, such as 10m", *a.Delay)
 	}
 	if len(a.Release)+len(a.Postpone) == 0 {
-		return nil, fault.New(fault.InvalidAcknowledgement, `"delay" needs a receipt to release or postpone`)
+		return nil, errcode.New(errcode.InvalidAcknowledgement, `"delay" needs a receipt to release or postpone`)
 	}
 	delay, err := time.ParseDuration(*a.Delay)
 	if err != nil || delay > share.MaxDelay {
-		return nil, fault.New(fault.InvalidAcknowledgement, "delay %s: must be at most %.0fh", *a.Delay, share.MaxDelay.Hours())
+		return nil, errcode.New(errcode.InvalidAcknowledgement, "delay %s: must be at most %.0fh", *a.Delay, share.MaxDelay.Hours())
 	}
 	return &delay, nil
 }
@@ -217,7 +217,7 @@ type receiptsError struct {
 func (e *receiptsError) Unwrap() error { return e.error }
 
 func invalidReceipts(a *coordinator.Acknowledgement, positions []int) error {
-	e := &receiptsError{error: fault.New(fault.NotLocked, "%d of %s %s not valid, so this request has changed nothing: they were used before, are for another group, "+
+	e := &receiptsError{error: errcode.New(errcode.NotLocked, "%d of %s %s not valid, so this request has changed nothing: they were used before, are for another group, "+
 		"their locks have ended, or the group allows no renewals",
 		len(positions), units.Count(len(a.Outcomes), "receipt"), units.Verb(len(positions), "is", "are"))}
 	for _, i := range positions {

@@ -15,7 +15,7 @@ import (
 
 	"github.com/zue-log/zue/internal/recordtext"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -55,11 +55,11 @@ type Selection struct {
 
 // recordPage is the answer to a read. Only the OpenAPI description uses this type: see read.page.
 type recordPage struct {
-	Records   []record `json:"records" nullable:"false"`
-	Cursor    string   `json:"cursor" doc:"Where the read has ended."`
-	Began     string   `json:"began" doc:"The cursor at which it began."`
-	Scanned   int      `json:"scanned" doc:"The number of records that it has looked at."`
-	Remaining uint64   `json:"remaining" doc:"The number of offsets that are left in its direction."`
+	Records     []record `json:"records" nullable:"false"`
+	Cursor      string   `json:"cursor" doc:"Where the read has ended."`
+	StartCursor string   `json:"start_cursor" doc:"The cursor at which it began."`
+	Scanned     int      `json:"scanned" doc:"The number of records that it has looked at."`
+	Remaining   uint64   `json:"remaining" doc:"The number of offsets that are left in its direction."`
 }
 
 func addReads(api huma.API) {
@@ -135,11 +135,11 @@ func (r *read) checkParameters() error {
 	}
 	switch {
 	case positions > 1:
-		return fault.New(fault.Contradiction, "offset, since and from each say where the read begins: give only one of them")
+		return errcode.New(errcode.Contradiction, "offset, since and from each say where the read begins: give only one of them")
 	case r.wantsStream() && r.Order == "newest":
-		return fault.New(fault.Contradiction, "order=newest: a stream only reads forwards; use from=end to get only new records")
+		return errcode.New(errcode.Contradiction, "order=newest: a stream only reads forwards; use from=end to get only new records")
 	case r.wantsStream() && r.request.URL.Query().Has("limit"):
-		return fault.New(fault.Contradiction, "limit=%d: a stream cannot have a limit; close it when you have enough records", r.Limit)
+		return errcode.New(errcode.Contradiction, "limit=%d: a stream cannot have a limit; close it when you have enough records", r.Limit)
 	}
 	return nil
 }
@@ -214,7 +214,7 @@ func (r *read) page(backward bool) (err error) {
 	if r.found == 0 {
 		w.body = append(w.buffer(), `{"records":[`...)
 	}
-	w.body = fmt.Appendf(w.buffer(), `],"cursor":"%s","began":"%s","scanned":%d,"remaining":%d}`+"\n",
+	w.body = fmt.Appendf(w.buffer(), `],"cursor":"%s","start_cursor":"%s","scanned":%d,"remaining":%d}`+"\n",
 		appendCursor(nil, r.reader.Cursor()), appendCursor(nil, began), r.scanned, remaining)
 	return nil
 }
@@ -250,7 +250,7 @@ func parseWait(text string) time.Duration {
 	return min(d, time.Minute)
 }
 
-var errManyWaiting = fault.New(fault.Overloaded, "this client has too many waiting reads, or they have too many partitions: close some, or raise --max-memory")
+var errManyWaiting = errcode.New(errcode.Overloaded, "this client has too many waiting reads, or they have too many partitions: close some, or raise --max-memory")
 
 // forward visits the next records. A wait frees the request's memory, so a waiting read pays from the quota of fetch sessions.
 func (r *read) forward(wait time.Duration, visit broker.Visit) (moved bool, err error) {
@@ -258,7 +258,7 @@ func (r *read) forward(wait time.Duration, visit broker.Visit) (moved bool, err 
 		return false, errManyWaiting
 	}
 	if r.scanned > 0 {
-		r.Meter.TakeTurn()
+		r.Meter.TakeTimeSlice()
 	}
 	return r.reader.Forward(min(wait, pollTime), visit)
 }
@@ -274,7 +274,7 @@ func (r *read) follow() error {
 	w.beginStream()
 	appendID := func(dst []byte) []byte { return append(appendCursor(append(dst, "id: "...), r.reader.Cursor()), '\n') }
 	visit := r.visitor(func(dst []byte) []byte { return append(appendID(dst), "data: "...) }, "\n\n")
-	if _, err := r.forward(time.Nanosecond, visit); err != nil && r.found == 0 && !errors.Is(err, fault.NotLeader) {
+	if _, err := r.forward(time.Nanosecond, visit); err != nil && r.found == 0 && !errors.Is(err, errcode.NotLeader) {
 		return err
 	}
 	streams := r.server.o.Metrics.streams

@@ -12,7 +12,7 @@ import (
 
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/conn"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 const (
@@ -34,8 +34,8 @@ const (
 )
 
 var (
-	errLongHead = fault.New(fault.TooLarge, "the URL and the headers of a request can have at most %d bytes", maxHeadBytes)
-	errLongBody = fault.New(fault.TooLarge, "the body of a request can have at most %d bytes", maxBodyBytes)
+	errLongHead = errcode.New(errcode.TooLarge, "the URL and the headers of a request can have at most %d bytes", maxHeadBytes)
+	errLongBody = errcode.New(errcode.TooLarge, "the body of a request can have at most %d bytes", maxBodyBytes)
 )
 
 // session answers the requests of one connection, one at a time.
@@ -90,7 +90,7 @@ func (x *session) next() bool {
 		x.Lost(err)
 		return false
 	}
-	x.Meter.TakeTurn()
+	x.Meter.TakeTimeSlice()
 	x.failure = x.readHead()
 	x.out.begin(x.request)
 	if x.failure == nil {
@@ -99,7 +99,7 @@ func (x *session) next() bool {
 	if x.failure != nil {
 		x.refuse(x.failure)
 	}
-	x.out.last = x.out.last || x.Guest() || x.Extra() || x.Limits().Stopping.Err() != nil
+	x.out.last = x.out.last || x.Unauthenticated() || x.Extra() || x.Limits().Stopping.Err() != nil
 	err := x.out.end()
 	x.server.o.Metrics.answered(x.out.status)
 	x.head, x.request, x.body, x.caller = nil, nil, nil, broker.Caller{}
@@ -162,10 +162,10 @@ func (x *session) readHead() error {
 		return unreadable(err)
 	}
 	if r.ProtoMajor != 1 {
-		return fault.New(fault.InvalidRequest, "%s: this server speaks HTTP/1.1", r.Proto)
+		return errcode.New(errcode.InvalidRequest, "%s: this server speaks HTTP/1.1", r.Proto)
 	}
 	if ambiguous(r, x.head) {
-		return fault.New(fault.InvalidRequest, "the headers leave it open where the body ends")
+		return errcode.New(errcode.InvalidRequest, "the headers leave it open where the body ends")
 	}
 	*r = *r.WithContext(x.ctx) // in place, so that the copy is no garbage
 	x.request = r
@@ -186,10 +186,10 @@ func ambiguous(r *http.Request, head []byte) bool {
 
 // unreadable returns the fault for an error while a request was read.
 func unreadable(err error) error {
-	if f, ok := errors.AsType[*fault.Error](err); ok {
+	if f, ok := errors.AsType[*errcode.Error](err); ok {
 		return f
 	}
-	return fault.New(fault.InvalidRequest, "read the request: %w", err)
+	return errcode.New(errcode.InvalidRequest, "read the request: %w", err)
 }
 
 // readBody reads the whole body. It pays for the bytes as they arrive, and then for decoding them.

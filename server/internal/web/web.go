@@ -27,7 +27,7 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/conn"
 	"github.com/zue-log/zue/server/internal/coordinator"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
@@ -61,7 +61,7 @@ type Monitor interface {
 
 // Addresses knows how this node and the other nodes are reached.
 type Addresses interface {
-	Own() transport.Announcement
+	Overridden() transport.Announcement
 	Reach(node uint16) string
 }
 
@@ -96,7 +96,7 @@ type Server struct {
 	routes      *http.ServeMux        // outside of /v1
 	apiRoutes   func() *http.ServeMux // under /v1
 	working     *limit.Quota          // see maxWorking
-	running     *limit.Gate           // see maxRunning
+	running     *limit.Semaphore      // see maxRunning
 	asking      chan struct{}         // has a token for each request to another node
 	history     history
 	stopHistory func()
@@ -183,9 +183,9 @@ func (s *Server) answer(x *session) {
 	switch {
 	case r.Pattern != "":
 	case x.out.status == http.StatusNotFound:
-		x.failure = fault.New(unknownPath, "there is no path %q: %sopenapi.json describes the API", path, apiPrefix)
+		x.failure = errcode.New(unknownPath, "there is no path %q: %sopenapi.json describes the API", path, apiPrefix)
 	case x.out.status == http.StatusMethodNotAllowed:
-		x.failure = fault.New(unknownMethod, "%s %q: the method must be one of %s", r.Method, path, x.out.header.Get("Allow"))
+		x.failure = errcode.New(unknownMethod, "%s %q: the method must be one of %s", r.Method, path, x.out.header.Get("Allow"))
 	}
 }
 
@@ -214,7 +214,7 @@ func (s *Server) metrics() http.HandlerFunc {
 	}
 	withIDs, withoutIDs := handler(true), handler(false)
 	return s.shared(func(x *session) {
-		if x.caller.MayUseTransactionalID(api.RightDescribe, "") { // only the pattern * matches the empty id
+		if x.caller.MayUseTransactionalID(api.PermissionDescribe, "") { // only the pattern * matches the empty id
 			withIDs.ServeHTTP(&x.out, x.request)
 		} else {
 			withoutIDs.ServeHTTP(&x.out, x.request)
@@ -248,7 +248,7 @@ func (s *Server) shared(answer func(*session)) http.HandlerFunc {
 func (s *Server) inTurn(x *session, do func() error) error {
 	client := x.Meter.Owner()
 	if !s.working.Take(client, 1) {
-		return fault.New(fault.Overloaded, "the server works on too many HTTP requests: retry")
+		return errcode.New(errcode.Overloaded, "the server works on too many HTTP requests: retry")
 	}
 	defer s.working.Add(client, -1)
 	leave, _ := s.running.Enter(context.Background(), client+" "+x.request.Pattern)

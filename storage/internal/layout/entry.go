@@ -29,18 +29,18 @@ const (
 // EntryHeader is the header of an entry. Put and DecodeEntryHeader encode and decode it field by field, because
 // encoding/binary is too slow to do this for each entry. They take the positions from the struct with unsafe.Offsetof.
 type EntryHeader struct {
-	CRC     uint32  `name:"#header CRC"`
-	BodyCRC uint32  `name:"#body CRC"` // see BodyChecksum
-	Index   uint64  `name:"index"`
-	Offset  uint64  `name:"offset"` // of the first record
-	Term    uint64  `name:"term"`
-	Chain   uint64  `name:"#chain"`
-	Mark    uint64  `name:"durable mark"` // all entries up to this index were durable when this entry was written
-	BodyLen uint32  `name:"body length"`
-	Span    uint32  `name:"span"`      // the number of offsets that the entry takes
-	BornCRC uint32  `name:"#born CRC"` // the body CRC before compaction
-	Kind    uint8   `name:"kind"`
-	Zeros   [3]byte `name:"#zeros"`
+	CRC          uint32  `name:"#header CRC"`
+	BodyCRC      uint32  `name:"#body CRC"` // see BodyChecksum
+	Index        uint64  `name:"index"`
+	Offset       uint64  `name:"offset"` // of the first record
+	Term         uint64  `name:"term"`
+	ChainHash    uint64  `name:"#chain"`
+	DurableIndex uint64  `name:"durable mark"` // all entries up to this index were durable when this entry was written
+	BodyLen      uint32  `name:"body length"`
+	Span         uint32  `name:"span"`      // the number of offsets that the entry takes
+	BornCRC      uint32  `name:"#born CRC"` // the body CRC before compaction
+	Kind         uint8   `name:"kind"`
+	Zeros        [3]byte `name:"#zeros"`
 }
 
 // The reasons why there is no valid entry.
@@ -87,13 +87,13 @@ func (h *EntryHeader) Link(before uint64) uint64 {
 }
 
 // After returns the place after the entry.
-func (h *EntryHeader) After() Place {
-	return Place{Index: h.Index, Term: h.Term, Offset: h.Offset + uint64(h.Span), Chain: h.Chain}
+func (h *EntryHeader) After() Position {
+	return Position{Index: h.Index, Term: h.Term, Offset: h.Offset + uint64(h.Span), ChainHash: h.ChainHash}
 }
 
 // Follows returns ErrBreak unless h is the next entry after p.
-func (h *EntryHeader) Follows(p Place) error {
-	if h.Index != p.Index+1 || h.Offset != p.Offset || h.Term < p.Term || h.Chain != h.Link(p.Chain) {
+func (h *EntryHeader) Follows(p Position) error {
+	if h.Index != p.Index+1 || h.Offset != p.Offset || h.Term < p.Term || h.ChainHash != h.Link(p.ChainHash) {
 		return ErrBreak
 	}
 	return nil
@@ -101,7 +101,7 @@ func (h *EntryHeader) Follows(p Place) error {
 
 // Continues returns ErrBreak unless h can be the next entry after p. If gaps is true, as in a cleaned segment, entries
 // between them may be missing.
-func (h *EntryHeader) Continues(p Place, gaps bool) error {
+func (h *EntryHeader) Continues(p Position, gaps bool) error {
 	if !gaps || h.Index == p.Index+1 {
 		return h.Follows(p)
 	}
@@ -113,7 +113,7 @@ func (h *EntryHeader) Continues(p Place, gaps bool) error {
 
 // CanEnd returns ErrBreak unless a segment can end at last if p is the place after its last entry. If gaps is true, as
 // in a cleaned segment, entries between them may be missing.
-func CanEnd(p, last Place, gaps bool) error {
+func CanEnd(p, last Position, gaps bool) error {
 	if p == last || gaps && p.Index < last.Index && p.Offset <= last.Offset && p.Term <= last.Term {
 		return nil
 	}
@@ -135,8 +135,8 @@ func (h *EntryHeader) Put(b []byte, s Seed) {
 	le.PutUint64(b[unsafe.Offsetof(h.Index):], h.Index)
 	le.PutUint64(b[unsafe.Offsetof(h.Offset):], h.Offset)
 	le.PutUint64(b[unsafe.Offsetof(h.Term):], h.Term)
-	le.PutUint64(b[unsafe.Offsetof(h.Chain):], h.Chain)
-	le.PutUint64(b[unsafe.Offsetof(h.Mark):], h.Mark)
+	le.PutUint64(b[unsafe.Offsetof(h.ChainHash):], h.ChainHash)
+	le.PutUint64(b[unsafe.Offsetof(h.DurableIndex):], h.DurableIndex)
 	le.PutUint32(b[unsafe.Offsetof(h.BodyLen):], h.BodyLen)
 	le.PutUint32(b[unsafe.Offsetof(h.Span):], h.Span)
 	le.PutUint32(b[unsafe.Offsetof(h.BornCRC):], h.BornCRC)
@@ -147,7 +147,7 @@ func (h *EntryHeader) Put(b []byte, s Seed) {
 
 // Stamp sets the durable mark in the entry header at the start of b.
 func Stamp(b []byte, s Seed, mark uint64) {
-	at := b[unsafe.Offsetof(EntryHeader{}.Mark):]
+	at := b[unsafe.Offsetof(EntryHeader{}.DurableIndex):]
 	if le.Uint64(at) == mark {
 		return // always so if appends do not overlap
 	}
@@ -170,8 +170,8 @@ func DecodeEntryHeader(b []byte) (h EntryHeader) {
 	h.Index = le.Uint64(b[unsafe.Offsetof(h.Index):])
 	h.Offset = le.Uint64(b[unsafe.Offsetof(h.Offset):])
 	h.Term = le.Uint64(b[unsafe.Offsetof(h.Term):])
-	h.Chain = le.Uint64(b[unsafe.Offsetof(h.Chain):])
-	h.Mark = le.Uint64(b[unsafe.Offsetof(h.Mark):])
+	h.ChainHash = le.Uint64(b[unsafe.Offsetof(h.ChainHash):])
+	h.DurableIndex = le.Uint64(b[unsafe.Offsetof(h.DurableIndex):])
 	h.BodyLen = le.Uint32(b[unsafe.Offsetof(h.BodyLen):])
 	h.Span = le.Uint32(b[unsafe.Offsetof(h.Span):])
 	h.BornCRC = le.Uint32(b[unsafe.Offsetof(h.BornCRC):])
@@ -205,8 +205,8 @@ func ParseEntryHeader(b []byte, s Seed) (EntryHeader, error) {
 		return EntryHeader{}, fmt.Errorf("%w: body length %d", errHeaderField, h.BodyLen)
 	case (h.Span == 0) != (h.Kind == KindControl):
 		return EntryHeader{}, fmt.Errorf("%w: entry of kind %d that spans %d offsets", errHeaderField, h.Kind, h.Span)
-	case h.Index == 0 || h.Mark >= h.Index:
-		return EntryHeader{}, fmt.Errorf("%w: index %d, durable mark %d", errHeaderField, h.Index, h.Mark)
+	case h.Index == 0 || h.DurableIndex >= h.Index:
+		return EntryHeader{}, fmt.Errorf("%w: index %d, durable mark %d", errHeaderField, h.Index, h.DurableIndex)
 	}
 	return h, nil
 }

@@ -20,12 +20,12 @@ var indexMagic = magic("ZUEINDX\n")
 
 // IndexHeader is the header of an index file.
 type IndexHeader struct {
-	Preamble        // its checksum covers the points, too
-	Count    uint32 // number of points
-	Seed     uint32 // the seed in the segment's header
-	End      int64  // the index covers the segment's entries up to this position
-	Last     Place  // the place after the last covered entry
-	MaxTime  int64  // the largest timestamp in the covered entries; NoTime if there are no records
+	Preamble          // its checksum covers the points, too
+	Count    uint32   // number of points
+	Seed     uint32   // the seed in the segment's header
+	End      int64    // the index covers the segment's entries up to this position
+	Last     Position // the place after the last covered entry
+	MaxTime  int64    // the largest timestamp in the covered entries; NoTime if there are no records
 	_        uint64
 }
 

@@ -31,12 +31,12 @@ var ErrVersion = errors.New("unknown format version")
 
 var le = binary.LittleEndian
 
-// Place is storage.Place. It is an unnamed type, so that each can be assigned to the other.
-type Place = struct {
-	Index  uint64
-	Term   uint64
-	Offset uint64
-	Chain  uint64
+// Position is storage.Position. It is an unnamed type, so that each can be assigned to the other.
+type Position = struct {
+	Index     uint64
+	Term      uint64
+	Offset    uint64
+	ChainHash uint64
 }
 
 // Preamble is the start of every structure, except entries.

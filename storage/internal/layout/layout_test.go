@@ -43,7 +43,7 @@ func TestFields(t *testing.T) {
 	require.Equal(t, IndexHeaderSize, binary.Size(IndexHeader{}))
 	require.Equal(t, PointSize, pointCRCSize+binary.Size(Point{}))
 	require.Equal(t, stateHeaderSize, binary.Size(stateHeader{}))
-	require.Equal(t, MarkSize, binary.Size(markRecord{}))
+	require.Equal(t, DurableIndexSize, binary.Size(markRecord{}))
 	require.Equal(t, PartitionsHeaderSize, binary.Size(PartitionsHeader{}))
 	require.Equal(t, TermStartSize, binary.Size(TermStart{}))
 	require.Equal(t, FenceSize, binary.Size(Fence{}))
@@ -52,7 +52,7 @@ func TestFields(t *testing.T) {
 
 // TestFieldwiseEncoding compares the encodings that do not use encoding/binary with encoding/binary.
 func TestFieldwiseEncoding(t *testing.T) {
-	h := EntryHeader{BodyCRC: 1, Index: 2, Offset: 3, Term: 4, Chain: 5, Mark: 1, BodyLen: 7, Span: 8, BornCRC: 9, Kind: KindData}
+	h := EntryHeader{BodyCRC: 1, Index: 2, Offset: 3, Term: 4, ChainHash: 5, DurableIndex: 1, BodyLen: 7, Span: 8, BornCRC: 9, Kind: KindData}
 	b, want := make([]byte, EntryHeaderSize), make([]byte, EntryHeaderSize)
 	h.Put(b, 7)
 	h = DecodeEntryHeader(b)
@@ -76,13 +76,13 @@ func TestFieldwiseEncoding(t *testing.T) {
 }
 
 // entry returns an encoded entry that follows p.
-func entry(p Place, kind uint8, body string) []byte {
+func entry(p Position, kind uint8, body string) []byte {
 	sum := batch.Checksum([]byte(body))
-	h := EntryHeader{BodyCRC: sum, Index: p.Index + 1, Offset: p.Offset, Term: p.Term + 1, Mark: p.Index, BodyLen: uint32(len(body)), BornCRC: sum, Kind: kind}
+	h := EntryHeader{BodyCRC: sum, Index: p.Index + 1, Offset: p.Offset, Term: p.Term + 1, DurableIndex: p.Index, BodyLen: uint32(len(body)), BornCRC: sum, Kind: kind}
 	if kind == KindData {
 		h.Span = 2
 	}
-	h.Chain = h.Link(p.Chain)
+	h.ChainHash = h.Link(p.ChainHash)
 	b := make([]byte, EntrySize(h.BodyLen))
 	copy(b[EntryHeaderSize:], body)
 	h.Put(b, 7)
@@ -90,13 +90,13 @@ func entry(p Place, kind uint8, body string) []byte {
 }
 
 func TestEntry(t *testing.T) {
-	p := Place{Index: 41, Term: 3, Offset: 100, Chain: 0xfeed}
+	p := Position{Index: 41, Term: 3, Offset: 100, ChainHash: 0xfeed}
 	b := entry(p, KindData, "the body")
 	h, body, err := ParseEntry(b, 7)
 	require.NoError(t, err)
 	require.NoError(t, h.Follows(p))
 	require.Equal(t, "the body", string(body))
-	require.Equal(t, Place{Index: 42, Term: 4, Offset: 102, Chain: h.Chain}, h.After())
+	require.Equal(t, Position{Index: 42, Term: 4, Offset: 102, ChainHash: h.ChainHash}, h.After())
 
 	// The chain covers every field that is equal on all nodes.
 	for _, change := range []func(h *EntryHeader){
@@ -105,13 +105,13 @@ func TestEntry(t *testing.T) {
 	} {
 		other := h
 		change(&other)
-		require.NotEqual(t, h.Chain, other.Link(p.Chain))
+		require.NotEqual(t, h.ChainHash, other.Link(p.ChainHash))
 	}
-	require.NotEqual(t, h.Chain, h.Link(p.Chain+1))
+	require.NotEqual(t, h.ChainHash, h.Link(p.ChainHash+1))
 	// The durable mark differs between nodes, and compaction may change the body.
 	other := h
-	other.Mark, other.BodyCRC, other.BodyLen = 1, 2, 3
-	require.Equal(t, h.Chain, other.Link(p.Chain))
+	other.DurableIndex, other.BodyCRC, other.BodyLen = 1, 2, 3
+	require.Equal(t, h.ChainHash, other.Link(p.ChainHash))
 
 	// Checksums cover every byte of the header and the body.
 	for i := range EntryHeaderSize + len(body) {
@@ -126,8 +126,8 @@ func TestEntry(t *testing.T) {
 func sum(b []byte) { le.PutUint32(b, batch.Checksum(b[4:])) }
 
 func FuzzParseEntry(f *testing.F) {
-	f.Add(entry(Place{}, KindData, "v"))
-	f.Add(entry(Place{}, KindControl, ""))
+	f.Add(entry(Position{}, KindData, "v"))
+	f.Add(entry(Position{}, KindControl, ""))
 	f.Add(make([]byte, EntryHeaderSize))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		h, body, err := ParseEntry(b, 7)
@@ -159,8 +159,8 @@ func FuzzParseIndex(f *testing.F) {
 }
 
 func FuzzParseSegment(f *testing.F) {
-	b := SegmentHeader{Before: Place{Index: 1, Term: 1, Offset: 1, Chain: 1}, Created: 5, Seed: 6}.Encode()
-	b = append(append(b, make([]byte, 512-len(b))...), Footer{End: 300, Last: Place{Index: 2, Term: 1, Offset: 5}, MaxTime: 99}.Encode()...)
+	b := SegmentHeader{Before: Position{Index: 1, Term: 1, Offset: 1, ChainHash: 1}, Created: 5, Seed: 6}.Encode()
+	b = append(append(b, make([]byte, 512-len(b))...), Footer{End: 300, Last: Position{Index: 2, Term: 1, Offset: 5}, MaxTime: 99}.Encode()...)
 	f.Add(b)
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if len(b) >= SegmentHeaderSize {
@@ -181,7 +181,7 @@ func FuzzParseSegment(f *testing.F) {
 
 func FuzzParseState(f *testing.F) {
 	f.Add((&State{Sequence: 1, User: User{Data: []byte("user"), Shared: true}}).Encode())
-	f.Add(EncodeMark(5))
+	f.Add(EncodeDurableIndex(5))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if len(b) >= stateHeaderSize {
 			if n := stateHeaderSize + int64(le.Uint32(b[60:])); n <= int64(len(b)) {
@@ -191,11 +191,11 @@ func FuzzParseState(f *testing.F) {
 		if s, err := parseState(b); err == nil && s.Sequence > 0 {
 			require.Equal(t, b[:stateHeaderSize+len(s.User.Data)], s.Encode())
 		}
-		if len(b) >= MarkSize {
-			sum(b[:MarkSize])
+		if len(b) >= DurableIndexSize {
+			sum(b[:DurableIndexSize])
 		}
 		if mark, err := parseMark(b); err == nil && mark > 0 {
-			require.Equal(t, b[:MarkSize], EncodeMark(mark))
+			require.Equal(t, b[:DurableIndexSize], EncodeDurableIndex(mark))
 		}
 	})
 }

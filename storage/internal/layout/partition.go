@@ -24,11 +24,11 @@ var partitionsMagic = magic("ZUEPART\n")
 // PartitionsHeader is the header of a partition index. The starts of terms follow, then the fences, and then the rows, sorted by
 // partition and offset.
 type PartitionsHeader struct {
-	Preamble        // its checksum covers the starts of terms, too
-	Count    uint32 // number of rows
-	Seed     uint32 // the seed in the segment's header
-	Last     Place  // the place after the segment's last entry
-	Terms    uint32 // number of starts of terms
+	Preamble          // its checksum covers the starts of terms, too
+	Count    uint32   // number of rows
+	Seed     uint32   // the seed in the segment's header
+	Last     Position // the place after the segment's last entry
+	Terms    uint32   // number of starts of terms
 }
 
 // TermStart says that the batches from a position on have a term.

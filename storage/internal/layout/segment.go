@@ -19,10 +19,10 @@ var SegmentMagic, FooterMagic = magic("ZUESEGM\n"), magic("ZUEFOOT\n")
 // SegmentHeader is the header of a segment file.
 type SegmentHeader struct {
 	Preamble
-	Before  Place  `name:"index before,term before,first offset,#chain before"` // the place before the first entry
-	Created int64  `name:"creation time"`                                       // Unix milliseconds
-	Seed    uint32 `name:"#seed"`                                               // see NewSeed
-	Flags   uint32 `name:"flags"`
+	Before  Position `name:"index before,term before,first offset,#chain before"` // the place before the first entry
+	Created int64    `name:"creation time"`                                       // Unix milliseconds
+	Seed    uint32   `name:"#seed"`                                               // see NewSeed
+	Flags   uint32   `name:"flags"`
 }
 
 // FlagCleaned is the flag of a cleaned segment: entries, batches and records may be missing.
@@ -31,15 +31,15 @@ const FlagCleaned = 1
 // Footer is the footer of a sealed segment.
 type Footer struct {
 	Preamble
-	End     int64  `name:"end of the entries"`                           // position after the last entry
-	Last    Place  `name:"last index,last term,next offset,#last chain"` // the place after the last entry
-	MaxTime int64  `name:"largest timestamp"`                            // of the segment's records; NoTime if there are none
-	Zeros   uint64 `name:"#zeros"`
+	End     int64    `name:"end of the entries"`                           // position after the last entry
+	Last    Position `name:"last index,last term,next offset,#last chain"` // the place after the last entry
+	MaxTime int64    `name:"largest timestamp"`                            // of the segment's records; NoTime if there are none
+	Zeros   uint64   `name:"#zeros"`
 }
 
-// Room returns the position up to which entries can extend in a segment file of the given size. The rest is reserved
+// FreeSpace returns the position up to which entries can extend in a segment file of the given size. The rest is reserved
 // for the footer.
-func Room(size int64) int64 { return size - 2*FooterSize }
+func FreeSpace(size int64) int64 { return size - 2*FooterSize }
 
 // SizeFor returns the size of a segment file with room for need bytes of entries: a multiple of FooterSize, so that a
 // footer can be its last sector.
@@ -57,7 +57,7 @@ var (
 )
 
 // Gap returns the error for a segment that follows the place found, although the log before it ends at want.
-func Gap(want, found Place) error {
+func Gap(want, found Position) error {
 	if found.Index <= want.Index {
 		return fmt.Errorf("the segment follows entry %d (offset %d) of a different log; this log continues after entry %d (offset %d)",
 			found.Index, found.Offset, want.Index, want.Offset)

@@ -15,15 +15,15 @@ import (
 // Positions and sizes in the state file, in bytes. Each part has its own page, so that a write to one cannot damage
 // another.
 const (
-	stateHeaderSize = 72
-	StateSlot       = 4096 // distance between the two copies of the state
-	MarkAt          = 2 * StateSlot
-	MarkSize        = 24
-	HintAt          = MarkAt + 64 // shares the page of the durable mark, because both may be lost
-	HintWords       = 5
-	hintSize        = 8 + 8*HintWords
-	StateFileSize   = MarkAt + 512
-	MaxStateBytes   = StateSlot - stateHeaderSize - fingerprintsSize
+	stateHeaderSize  = 72
+	StateSlot        = 4096 // distance between the two copies of the state
+	DurableIndexAt   = 2 * StateSlot
+	DurableIndexSize = 24
+	HintAt           = DurableIndexAt + 64 // shares the page of the durable mark, because both may be lost
+	HintWords        = 5
+	hintSize         = 8 + 8*HintWords
+	StateFileSize    = DurableIndexAt + 512
+	MaxStateBytes    = StateSlot - stateHeaderSize - fingerprintsSize
 )
 
 var stateMagic, markMagic = magic("ZUESTAT\n"), magic("ZUEMARK\n")
@@ -38,10 +38,10 @@ type User = struct {
 
 // State is what a log stores outside its segments.
 type State struct {
-	Sequence uint64 // incremented by each change; 0: never written
-	Origin   Place  // the place before the first entry of the log
-	Reset    bool   // all segments are void
-	User     User   // what the log's user stores
+	Sequence uint64   // incremented by each change; 0: never written
+	Origin   Position // the place before the first entry of the log
+	Reset    bool     // all segments are void
+	User     User     // what the log's user stores
 
 	Fingerprints Fingerprints
 }
@@ -49,7 +49,7 @@ type State struct {
 type stateHeader struct {
 	Preamble
 	Sequence uint64
-	Origin   Place
+	Origin   Position
 	Flags    uint32
 	Length   uint32 // of the fingerprints and the user's data, which follow the header
 	Keep     uint64
@@ -92,7 +92,7 @@ func (s *State) EncodeFile(mark uint64) []byte {
 	state := s.Encode()
 	copy(b, state)
 	copy(b[StateSlot:], state)
-	copy(b[MarkAt:], EncodeMark(mark))
+	copy(b[DurableIndexAt:], EncodeDurableIndex(mark))
 	return b
 }
 
@@ -135,12 +135,12 @@ func parseState(b []byte) (State, error) {
 
 type markRecord struct {
 	Preamble
-	Mark uint64
+	DurableIndex uint64
 }
 
-// EncodeMark returns the durable mark as it is stored in the file. All entries up to the index mark were durable.
-func EncodeMark(mark uint64) []byte {
-	b, m := make([]byte, MarkSize), markRecord{Mark: mark}
+// EncodeDurableIndex returns the durable mark as it is stored in the file. All entries up to the index mark were durable.
+func EncodeDurableIndex(mark uint64) []byte {
+	b, m := make([]byte, DurableIndexSize), markRecord{DurableIndex: mark}
 	encode(b, &m, &m.Preamble, markMagic)
 	return b
 }
@@ -151,10 +151,10 @@ func parseMark(b []byte) (uint64, error) {
 	if IsZero(b) {
 		return 0, nil
 	}
-	if _, err := binary.Decode(b, le, &m); err != nil || m.check(b[:MarkSize], markMagic, "durable mark", errMark) != nil {
+	if _, err := binary.Decode(b, le, &m); err != nil || m.check(b[:DurableIndexSize], markMagic, "durable mark", errMark) != nil {
 		return 0, errMark
 	}
-	return m.Mark, nil
+	return m.DurableIndex, nil
 }
 
 // EncodeHint returns the user's hint as it is stored in the file.
@@ -180,16 +180,16 @@ func parseHint(b []byte) (hint [HintWords]uint64) {
 
 // StateFile is the content of a state file.
 type StateFile struct {
-	State            // the newer valid copy
-	Copies  [2]error // why a copy is invalid; nil if it is valid
-	Mark    uint64   // the durable mark; 0: unknown
-	MarkErr error    // why Mark is invalid
+	State                    // the newer valid copy
+	Copies          [2]error // why a copy is invalid; nil if it is valid
+	DurableIndex    uint64   // the durable mark; 0: unknown
+	DurableIndexErr error    // why Mark is invalid
 
 	Hint [HintWords]uint64 // zero: unknown
 }
 
 // ReadState reads the state file at path. If the file does not exist, it returns the zero StateFile. It returns an
-// error if the file cannot be opened. I/O errors are in Copies and MarkErr.
+// error if the file cannot be opened. I/O errors are in Copies and DurableIndexErr.
 func ReadState(fsys vfs.FS, path string) (StateFile, error) {
 	f, err := fsys.Open(path, false)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -198,7 +198,7 @@ func ReadState(fsys vfs.FS, path string) (StateFile, error) {
 	if err != nil {
 		return StateFile{}, err
 	}
-	s, _ := ParseState(f) // I/O errors are in Copies and MarkErr, too
+	s, _ := ParseState(f) // I/O errors are in Copies and DurableIndexErr, too
 	return s, f.Close()
 }
 
@@ -215,7 +215,7 @@ func ParseState(f io.ReaderAt) (s StateFile, err error) {
 			s.State = now
 		}
 	}
-	s.Mark, s.MarkErr = parseMark(read(MarkAt, MarkSize))
+	s.DurableIndex, s.DurableIndexErr = parseMark(read(DurableIndexAt, DurableIndexSize))
 	s.Hint = parseHint(read(HintAt, hintSize))
 	return s, err
 }

@@ -26,16 +26,16 @@ func SummaryName(first uint64) string { return fmt.Sprintf("%020d.summary", firs
 // SummaryHeader is the header of a summary. The segments follow, then the words of the filter, and then the postings, sorted by
 // partition and segment.
 type SummaryHeader struct {
-	Preamble        // its checksum covers the segments and the filter, too
-	Segments uint32 // number of segments
-	Words    uint32 // number of words in the filter; a power of two
-	Postings uint32 // number of postings
-	Before   Place  // the place before the first segment
+	Preamble          // its checksum covers the segments and the filter, too
+	Segments uint32   // number of segments
+	Words    uint32   // number of words in the filter; a power of two
+	Postings uint32   // number of postings
+	Before   Position // the place before the first segment
 }
 
 // Summarized has the header and the footer of a sealed segment, which starts where the one before it ends.
 type Summarized struct {
-	Last             Place
+	Last             Position
 	Created, MaxTime int64
 	End              uint32 // position after the last entry
 	Footer           uint32 // position of the footer
@@ -54,7 +54,7 @@ type Posting struct {
 
 // Summary has the parts of a summary.
 type Summary struct {
-	Before   Place
+	Before   Position
 	Segments []Summarized
 	// Filter has the bit p modulo its length for each partition p with a posting.
 	Filter   []uint64

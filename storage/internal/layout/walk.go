@@ -10,7 +10,7 @@ type Walk struct {
 	Gaps   bool  // entries may be missing, because the segment is a cleaned one
 	// At is the place that the walk has reached. After damage Known is false, and the next entry has a higher index
 	// than At, but not necessarily the next one. Entry and Damage see the values from before the entry or the damage.
-	At    Place
+	At    Position
 	Known bool
 
 	// Run calls Entry for each valid entry, and Damage for each damaged range. If one returns an error, Run ends.
@@ -166,7 +166,7 @@ func (w *Walk) Resume(from int64, next *int64) (to int64) {
 // each. It returns the position after the last byte that is not zero.
 func (w *Walk) Beyond(pos int64, visit func(at int64, mark uint64)) (used int64) {
 	return w.scan(pos, func(at int64, h *EntryHeader) bool {
-		visit(at, h.Mark)
+		visit(at, h.DurableIndex)
 		return true
 	})
 }

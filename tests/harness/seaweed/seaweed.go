@@ -111,7 +111,7 @@ func (s *Server) warmUp() error {
 	if err := repository.CheckAccess(ctx, b); err != nil {
 		return err
 	}
-	_, err := repository.Survey(ctx, b, repository.Transfer{})
+	_, err := repository.List(ctx, b, repository.Transfer{})
 	return cmp.Or(err, repository.Acquire(ctx, b, 1), repository.CheckAccess(ctx, b))
 }
 

@@ -138,8 +138,8 @@ func maybeHint(err error) string {
 	return ""
 }
 
-// NeedsRight names the right that a command needs. The server's refusal names only the right describe, which would not suffice.
-func NeedsRight(right api.Right, err error) error {
+// NeedsPermission names the right that a command needs. The server's refusal names only the right describe, which would not suffice.
+func NeedsPermission(right api.Permission, err error) error {
 	if IsCode(err, wire.CodeForbidden) {
 		return fmt.Errorf("this command needs the right %s: %w", right, err)
 	}
@@ -156,8 +156,8 @@ func (e maybeApplied) Unwrap() []error { return []error{e.error, client.ErrMaybe
 
 const (
 	hintCheckLog = "before you append again, check the end of the log for the record, and \"zue-client status\" for nodes that are down"
-	// HintRights says what to do about a missing permission.
-	HintRights = "\"zue-client user list\" shows the rights, and an administrator can add some with \"zue-client grant\""
+	// HintPermissions says what to do about a missing permission.
+	HintPermissions = "\"zue-client user list\" shows the rights, and an administrator can add some with \"zue-client grant\""
 )
 
 // codeHints has the hints for the errors of a server.
@@ -173,8 +173,8 @@ var codeHints = map[wire.Code]string{
 	wire.CodeTopicExists:        "\"zue-client topic describe\" shows the topic",
 	wire.CodeTLSRequired:        "set --tls-ca to the file with the certificate of the server's authority",
 	wire.CodeUnauthenticated:    "--user or --key-file logs in; \"zue-client user --help\" says more",
-	wire.CodeForbidden:          HintRights,
-	wire.CodeUnknownUser:        HintRights,
+	wire.CodeForbidden:          HintPermissions,
+	wire.CodeUnknownUser:        HintPermissions,
 	wire.CodeIOError:            "check the server's log and disk",
 	wire.CodeInvalidMessage:     "check the arguments. Otherwise, client and server may have incompatible versions; \"zue-client status\" shows the server's",
 }

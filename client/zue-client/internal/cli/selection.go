@@ -80,7 +80,7 @@ func (s *Selection) BeginJSON(p *client.Partition, offset uint64) []byte {
 
 // CurrentUsage returns the usage of a topic. It first waits until the server has all acknowledged records.
 func CurrentUsage(ctx context.Context, c *client.Client, topic *client.Topic) ([]client.Usage, error) {
-	if _, err := c.Log().Barrier(ctx); err != nil {
+	if _, err := c.Log().ReadIndex(ctx); err != nil {
 		return nil, err
 	}
 	return topic.Usage(ctx)

@@ -84,7 +84,7 @@ func (a *app) backup(ctx context.Context, s cli.Server, to string, into bucket.B
 		return err
 	}
 	defer c.Close()
-	if _, err := c.Log().Barrier(a.Limit(ctx)); err != nil { // so that the backup has all records that were acknowledged before
+	if _, err := c.Log().ReadIndex(a.Limit(ctx)); err != nil { // so that the backup has all records that were acknowledged before
 		if ctx.Err() != nil {
 			return err
 		}

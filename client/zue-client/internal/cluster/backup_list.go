@@ -43,18 +43,18 @@ func backupVerifyCommand() *cobra.Command {
 
 // backupListing is what a bucket or a directory has.
 type backupListing struct {
-	Location string        `json:"location"`
-	Cluster  string        `json:"cluster,omitempty"` // that uploads there
-	Bytes    int64         `json:"bytes"`
-	Bases    []listedBase  `json:"bases"`
-	Ranges   []listedRange `json:"restorable"`
+	Location    string             `json:"location"`
+	Cluster     string             `json:"cluster,omitempty"` // that uploads there
+	Bytes       int64              `json:"bytes"`
+	BaseBackups []listedBaseBackup `json:"base_backups"`
+	Ranges      []restoreWindow    `json:"restorable"`
 	// Tiered counts the objects with tiered records, even if only a restore to an earlier time needs them. Bytes includes them.
 	Tiered      int      `json:"tiered_objects,omitempty"`
 	TieredBytes int64    `json:"tiered_bytes,omitempty"`
 	Problems    []string `json:"problems"`
 }
 
-type listedBase struct {
+type listedBaseBackup struct {
 	Name      string    `json:"name"`
 	Time      time.Time `json:"time"`
 	EndOffset uint64    `json:"end_offset"`
@@ -62,8 +62,8 @@ type listedBase struct {
 	Damaged   bool      `json:"damaged,omitempty"`
 }
 
-// listedRange is a time in which a restore can end anywhere, and the global offsets at which it then ends.
-type listedRange struct {
+// restoreWindow is a time in which a restore can end anywhere, and the global offsets at which it then ends.
+type restoreWindow struct {
 	From       time.Time `json:"from"`
 	Until      time.Time `json:"until"`
 	FromOffset uint64    `json:"from_offset"`
@@ -71,16 +71,16 @@ type listedRange struct {
 }
 
 func (a *app) listBackups(ctx context.Context, name string) error {
-	name, _ = repository.CutBase(name)
+	name, _ = repository.SplitLocation(name)
 	b, err := a.openBackups(ctx, name)
 	if err != nil {
 		return err
 	}
-	contents, err := repository.Survey(ctx, b, repository.Transfer{Parallel: parallelReads})
+	contents, err := repository.List(ctx, b, repository.Transfer{Parallel: parallelReads})
 	if err != nil {
 		return err
 	}
-	if len(contents.Bases) == 0 {
+	if len(contents.BaseBackups) == 0 {
 		_, err := contents.Plan(repository.Point{}) // it says why
 		return err
 	}
@@ -94,15 +94,15 @@ func (a *app) listBackups(ctx context.Context, name string) error {
 }
 
 func newBackupListing(c *repository.Contents, problems []error) *backupListing {
-	l := &backupListing{Bytes: c.Size(), Tiered: len(c.Tiered()), TieredBytes: c.Tiered().Bytes(), Ranges: []listedRange{}, Problems: []string{}}
+	l := &backupListing{Bytes: c.Size(), Tiered: len(c.Tiered()), TieredBytes: c.Tiered().Bytes(), Ranges: []restoreWindow{}, Problems: []string{}}
 	if owner := c.Owner(); owner != 0 {
 		l.Cluster = owner.String()
 	}
-	for _, base := range c.Bases {
-		l.Bases = append(l.Bases, listedBase{base.Name, base.Time, base.End.Offset, base.Size(), base.Err != nil})
+	for _, base := range c.BaseBackups {
+		l.BaseBackups = append(l.BaseBackups, listedBaseBackup{base.Name, base.Time, base.End.Offset, base.Size(), base.Err != nil})
 	}
 	for _, r := range c.Ranges() {
-		l.Ranges = append(l.Ranges, listedRange{r.Bases[0].Time, r.Until.UTC(), r.Bases[0].End.Offset, r.End.Offset})
+		l.Ranges = append(l.Ranges, restoreWindow{r.BaseBackups[0].Time, r.Until.UTC(), r.BaseBackups[0].End.Offset, r.End.Offset})
 	}
 	for _, p := range problems {
 		l.Problems = append(l.Problems, p.Error())
@@ -116,10 +116,10 @@ func (l *backupListing) String() string {
 	if l.Cluster != "" {
 		t.Add("%s has the continuous backup of cluster %s, in %s\n", l.Location, l.Cluster, units.Size(l.Bytes))
 	} else {
-		t.Add("%s has %s, in %s\n", l.Location, units.Count(len(l.Bases), "backup"), units.Size(l.Bytes))
+		t.Add("%s has %s, in %s\n", l.Location, units.Count(len(l.BaseBackups), "backup"), units.Size(l.Bytes))
 	}
 	t.Add("base\ttime\tend offset\tsize")
-	for _, b := range l.Bases {
+	for _, b := range l.BaseBackups {
 		size := units.Size(b.Bytes)
 		if b.Damaged {
 			size = "damaged"

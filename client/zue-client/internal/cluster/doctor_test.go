@@ -116,15 +116,15 @@ func TestExamineSlowTopics(t *testing.T) {
 func TestExamineBucket(t *testing.T) {
 	t.Parallel()
 	examine := func(b api.BucketStatus) []health.Problem {
-		b.Location, b.IntervalSeconds, b.Uploading, b.NewestBase = "s3://b", 15, true, 1
+		b.Location, b.IntervalSeconds, b.Uploading, b.NewestBaseBackup = "s3://b", 15, true, 1
 		return fixed(func(sv *survey) { sv.Leader.Bucket, sv.Nodes[1].Status.Bucket = &b, &api.BucketStatus{} }).Problems()
 	}
-	require.Empty(t, examine(api.BucketStatus{LagSeconds: 14, NeedsBase: true}))
+	require.Empty(t, examine(api.BucketStatus{LagSeconds: 14, NeedsBaseBackup: true}))
 	require.Equal(t, []health.Problem{{
 		Urgent: true, Text: "the upload to the bucket s3://b lags by 20s: if this lasts, check the speed of the bucket and the network, or raise --bucket-interval",
 	}}, examine(api.BucketStatus{LagSeconds: 20}))
 	require.Equal(t, []health.Problem{{Text: "a restore from the bucket s3://b lacks the last 20s, until a new base is uploaded: let it finish"}},
-		examine(api.BucketStatus{LagSeconds: 20, NeedsBase: true}))
+		examine(api.BucketStatus{LagSeconds: 20, NeedsBaseBackup: true}))
 	require.Equal(t, []health.Problem{{Urgent: true, Text: "the leader uploads nothing to the bucket s3://b: another history"}},
 		examine(api.BucketStatus{Refused: true, Problem: "another history"}))
 	require.Empty(t, examine(api.BucketStatus{Tier: api.TierStatus{LagSeconds: 299, BacklogBytes: 1 << 30}}))

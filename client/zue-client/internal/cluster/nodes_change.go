@@ -196,7 +196,7 @@ func (sv *survey) progress(n newcomer) joinProgress {
 				return joinProgress{state: fmt.Sprintf("it has the records before offset %d, and refuses the login", r.End)}
 			}
 		}
-		return joinProgress{state: view.NoAnswer()}
+		return joinProgress{state: view.NoResponse()}
 	case c.Node == n.node:
 		return joinProgress{voter: true}
 	}
@@ -229,7 +229,7 @@ func (sv *survey) progress(n newcomer) joinProgress {
 func troubleBetween(from *api.ClusterStatus, to uint16) string {
 	for _, n := range from.Nodes {
 		if n.Node == to && !n.Connected {
-			return strings.ReplaceAll(n.Trouble, "this node", fmt.Sprintf("node %d", from.Node))
+			return strings.ReplaceAll(n.LastError, "this node", fmt.Sprintf("node %d", from.Node))
 		}
 	}
 	return ""

@@ -102,7 +102,7 @@ func addBucket(t *cli.Table, b *api.BucketStatus) {
 	switch {
 	case !b.Uploading:
 		t.Add("bucket %s: only a leader uploads", name)
-	case b.NeedsBase:
+	case b.NeedsBaseBackup:
 		t.Add("bucket %s waits for a base; lag %s", name, lag)
 	case b.EndOffset == 0: // the log is empty, or the leader has not read the bucket
 		t.Add("bucket %s: lag %s", name, lag)

@@ -59,21 +59,21 @@ type verification struct {
 	Removed uint64  `json:"removed,omitempty"`
 	Offset  *uint64 `json:"offset,omitempty"` // an offset at which they differ
 	// If the nodes differ, one of these says how.
-	Places  []nodePlace  `json:"places,omitempty"`
-	Records []nodeRecord `json:"records,omitempty"`
+	Positions []nodePosition `json:"positions,omitempty"`
+	Records   []nodeRecord   `json:"records,omitempty"`
 
 	chained uint64           // from this offset on, the chain of hashes covers the records of all nodes
 	clients []*client.Client // one for each of Nodes
 }
 
-// nodePlace is the entry that a node has at an offset.
-type nodePlace struct {
-	Node  uint16 `json:"node"`
-	Index uint64 `json:"index"`
-	Term  uint64 `json:"term"`
-	First uint64 `json:"first_offset"`
-	Next  uint64 `json:"next_offset"`
-	Chain string `json:"chain"` // 16 hexadecimal digits, because some JSON readers round 64-bit numbers
+// nodePosition is the entry that a node has at an offset.
+type nodePosition struct {
+	Node      uint16 `json:"node"`
+	Index     uint64 `json:"index"`
+	Term      uint64 `json:"term"`
+	First     uint64 `json:"first_offset"`
+	Next      uint64 `json:"next_offset"`
+	ChainHash string `json:"chain_hash"` // 16 hexadecimal digits, because some JSON readers round 64-bit numbers
 }
 
 func (a *app) verify(ctx context.Context, s cli.Server, from, to uint64) error {
@@ -128,7 +128,7 @@ func (a *app) compare(ctx context.Context, s cli.Server, from, to uint64) (*surv
 		defer cl.Close()
 		v.Nodes, v.clients = append(v.Nodes, n.ID), append(v.clients, cl)
 		first, v.To = min(first, n.Status.FirstOffset), min(v.To, n.Status.CommittedOffset)
-		v.chained = max(v.chained, n.Status.FirstOffset, n.Status.FirstChainOffset)
+		v.chained = max(v.chained, n.Status.FirstOffset, n.Status.FirstHashOffset)
 		if b := n.Status.Bucket; b != nil {
 			tiered = max(tiered, b.Tier.EndOffset)
 		}
@@ -157,10 +157,10 @@ func (a *app) compare(ctx context.Context, s cli.Server, from, to uint64) (*surv
 // logs that differ at an offset differ at all later ones.
 func (a *app) search(ctx context.Context, v *verification) error {
 	var failed error
-	differ := func(offset uint64) []client.Place {
-		places, err := v.placesAt(a.Limit(ctx), offset)
+	differ := func(offset uint64) []client.LogPosition {
+		places, err := v.positionsAt(a.Limit(ctx), offset)
 		failed = errors.Join(failed, err)
-		if err != nil || !slices.ContainsFunc(places, func(p client.Place) bool { return p != places[0] }) {
+		if err != nil || !slices.ContainsFunc(places, func(p client.LogPosition) bool { return p != places[0] }) {
 			return nil
 		}
 		return places
@@ -177,18 +177,18 @@ func (a *app) search(ctx context.Context, v *verification) error {
 	}
 	v.Offset = &first
 	for i, p := range places {
-		v.Places = append(v.Places, nodePlace{v.Nodes[i], p.Index, p.Term, p.First, p.Next, fmt.Sprintf("%016x", p.Chain)})
+		v.Positions = append(v.Positions, nodePosition{v.Nodes[i], p.Index, p.Term, p.First, p.Next, fmt.Sprintf("%016x", p.ChainHash)})
 	}
 	return nil
 }
 
-// placesAt gets the place of an offset from all nodes concurrently.
-func (v *verification) placesAt(ctx context.Context, offset uint64) ([]client.Place, error) {
-	places, errs := make([]client.Place, len(v.Nodes)), make([]error, len(v.Nodes))
+// positionsAt gets the place of an offset from all nodes concurrently.
+func (v *verification) positionsAt(ctx context.Context, offset uint64) ([]client.LogPosition, error) {
+	places, errs := make([]client.LogPosition, len(v.Nodes)), make([]error, len(v.Nodes))
 	var wg sync.WaitGroup
 	for i := range v.Nodes {
 		wg.Go(func() {
-			if places[i], errs[i] = v.clients[i].Chain(ctx, offset); errs[i] != nil {
+			if places[i], errs[i] = v.clients[i].HashAt(ctx, offset); errs[i] != nil {
 				errs[i] = fmt.Errorf("node %d: %w", v.Nodes[i], errs[i])
 			}
 		})
@@ -225,22 +225,22 @@ func (v *verification) text() string {
 		for _, g := range group {
 			nodes = append(nodes, g.Node)
 		}
-		fmt.Fprintf(&b, "  %s: entry %d of term %d, global offsets %d to %d, chain %s\n", nodeNames(nodes), p.Index, p.Term, p.First, p.Next-1, p.Chain)
+		fmt.Fprintf(&b, "  %s: entry %d of term %d, global offsets %d to %d, chain %s\n", nodeNames(nodes), p.Index, p.Term, p.First, p.Next-1, p.ChainHash)
 	}
 	b.WriteString("  first copy the data directories of all nodes: some acknowledged records may be on one node only\n")
 	return b.String()
 }
 
 // groups returns the places grouped by equal content, the largest group first.
-func (v *verification) groups() (groups [][]nodePlace) {
-	for _, p := range v.Places {
-		same := func(g []nodePlace) bool { q := g[0]; q.Node = p.Node; return q == p }
+func (v *verification) groups() (groups [][]nodePosition) {
+	for _, p := range v.Positions {
+		same := func(g []nodePosition) bool { q := g[0]; q.Node = p.Node; return q == p }
 		if i := slices.IndexFunc(groups, same); i >= 0 {
 			groups[i] = append(groups[i], p)
 		} else {
-			groups = append(groups, []nodePlace{p})
+			groups = append(groups, []nodePosition{p})
 		}
 	}
-	slices.SortStableFunc(groups, func(a, b []nodePlace) int { return len(b) - len(a) })
+	slices.SortStableFunc(groups, func(a, b []nodePosition) int { return len(b) - len(a) })
 	return groups
 }

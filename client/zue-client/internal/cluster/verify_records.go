@@ -127,7 +127,7 @@ type comparison struct {
 // compareRecords compares the records before v.chained.
 func (a *app) compareRecords(ctx context.Context, v *verification) error {
 	c := &comparison{verification: v, app: a, topics: map[string]topicState{}, suspects: map[recordKey]difference{}}
-	end, err := c.stableEnd(ctx)
+	end, err := c.lastStableOffset(ctx)
 	if err != nil {
 		return fmt.Errorf("compare the records before global offset %d, which --from %[1]d skips: %w", v.chained, err)
 	}
@@ -151,11 +151,11 @@ func (a *app) compareRecords(ctx context.Context, v *verification) error {
 	return err
 }
 
-// stableEnd returns the global offset up to which all nodes serve records.
-func (c *comparison) stableEnd(ctx context.Context) (uint64, error) {
+// lastStableOffset returns the global offset up to which all nodes serve records.
+func (c *comparison) lastStableOffset(ctx context.Context) (uint64, error) {
 	stable := uint64(math.MaxUint64)
 	for i, cl := range c.clients {
-		end, err := cl.Log().Barrier(c.app.Limit(ctx))
+		end, err := cl.Log().ReadIndex(c.app.Limit(ctx))
 		if err != nil {
 			return 0, fmt.Errorf("node %d: %w", c.Nodes[i], err)
 		}
@@ -249,7 +249,7 @@ func (c *comparison) findOverwrites(ctx context.Context) error {
 	// A record that is appended during the first round may overwrite a suspect. The second round finds it.
 	from := c.chained
 	for round := 0; round < 2 && len(c.suspects) > 0; round++ {
-		end, err := c.stableEnd(ctx)
+		end, err := c.lastStableOffset(ctx)
 		if err != nil {
 			return err
 		}

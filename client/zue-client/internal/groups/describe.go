@@ -32,7 +32,7 @@ func (a *app) describeGroup(ctx context.Context, c *client.Client, args []string
 	}
 	readsHidden := func(m api.GroupMember) bool { return m.Subscription != nil && m.Subscription.Hidden }
 	if g.Hidden > 0 || slices.ContainsFunc(g.Members, readsHidden) {
-		a.Warn("group %q uses a topic that the user may not describe: %s", g.Name, cli.HintRights)
+		a.Warn("group %q uses a topic that the user may not describe: %s", g.Name, cli.HintPermissions)
 	}
 	if g.Truncated {
 		a.Warn("the description is incomplete: the server shows at most %d members, and %d each of offsets, assigned partitions and subscribed topics",
@@ -136,7 +136,7 @@ func (d *groupDescription) addConsumers(g *api.Group) {
 			name += " (restarting)"
 		}
 		members = append(members, m)
-		d.text.Add("%s\t%d\t%d\t%d\t%s", name, m.Partitions, m.Surplus, m.Missing, formatSubscription(m.Subscription))
+		d.text.Add("%s\t%d\t%d\t%d\t%s", name, m.Partitions, m.Revoking, m.Missing, formatSubscription(m.Subscription))
 	}
 	d.items = append(d.items, map[string]any{"assignor": g.Protocol, "members": members})
 }

@@ -69,7 +69,7 @@ func (a *app) warnOfHiddenTransaction(ctx context.Context, s cli.Server) {
 	defer leader.Close()
 	st, err := leader.Status(a.Limit(ctx))
 	if oldest := st.Transactions.Oldest; err == nil && oldest != nil && oldest.ID == "" {
-		a.Warn("the list omits at least one open transaction that the user may not describe: %s", cli.HintRights)
+		a.Warn("the list omits at least one open transaction that the user may not describe: %s", cli.HintPermissions)
 	}
 }
 

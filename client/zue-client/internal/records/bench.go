@@ -21,7 +21,7 @@ import (
 
 // bench holds the settings of a benchmark.
 type bench struct {
-	Work     string  `json:"work"`
+	Workload string  `json:"workload"`
 	Size     int     `json:"size_bytes"`
 	Clients  int     `json:"clients"`
 	Pipeline int     `json:"pipeline"`
@@ -42,7 +42,7 @@ With --topics, it first creates that many topics, bench-0, bench-1 and so on, an
 random one. With other types of work, each client uses one partition.`,
 		Example: `  zue-client bench
   zue-client bench --topics 1000
-  zue-client bench --work produce --clients 1 --size 1024`,
+  zue-client bench --workload produce --clients 1 --size 1024`,
 		Args: cli.WantArgs(),
 		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
 			if err := b.validate(); err != nil {
@@ -54,7 +54,7 @@ random one. With other types of work, each client uses one partition.`,
 	b.of = cli.AddSelection(cmd, "all")
 	flags := cmd.Flags()
 	flags.IntVar(&b.Topics, "topics", 0, "`number` of topics to create and use (default none: use --topic)")
-	flags.StringVar(&b.Work, "work", "append", "`type` of requests: append (single records), produce (batches), read")
+	flags.StringVar(&b.Workload, "workload", "append", "`type` of requests: append (single records), produce (batches), read")
 	flags.Var(cli.SizeFlag(&b.Size), "size", "size of the value of a record")
 	flags.IntVar(&b.Clients, "clients", 64, "`number` of connections")
 	flags.IntVar(&b.Pipeline, "pipeline", 1, "`number` of requests in flight on each connection")
@@ -71,7 +71,7 @@ func (b *bench) validate() error {
 			errs = append(errs, fmt.Errorf("--%s %v: must be %s", flag, value, must))
 		}
 	}
-	check(b.Work == "append" || b.Work == "produce" || b.Work == "read", "work", b.Work, "append, produce or read")
+	check(b.Workload == "append" || b.Workload == "produce" || b.Workload == "read", "workload", b.Workload, "append, produce or read")
 	check(b.Size >= 0 && b.Size <= maxBatchBytes, "size", b.Size, fmt.Sprintf("between 0 and %d", maxBatchBytes))
 	check(b.Clients >= 1, "clients", b.Clients, "at least 1")
 	check(b.Pipeline >= 1, "pipeline", b.Pipeline, "at least 1")
@@ -131,7 +131,7 @@ func (p *pacer) wait(ctx context.Context) (time.Time, bool) {
 func (a *app) bench(ctx context.Context, s cli.Server, b bench) error {
 	clients := make([]*client.Client, b.Clients)
 	dial := a.DialLeader
-	if b.Work == "read" {
+	if b.Workload == "read" {
 		dial = a.Dial
 	}
 	for i := range clients {
@@ -143,7 +143,7 @@ func (a *app) bench(ctx context.Context, s cli.Server, b bench) error {
 		clients[i] = c
 	}
 	workers := b.Clients
-	if b.Work != "produce" {
+	if b.Workload != "produce" {
 		workers *= b.Pipeline
 	}
 	partitions, err := a.benchPartitions(ctx, clients[0], b)
@@ -151,7 +151,7 @@ func (a *app) bench(ctx context.Context, s cli.Server, b bench) error {
 		return err
 	}
 	var ends []uint64
-	if b.Work == "read" {
+	if b.Workload == "read" {
 		partitions = partitions[:min(len(partitions), workers)]
 		if ends, err = a.benchEnds(ctx, partitions); err != nil {
 			return err
@@ -230,7 +230,7 @@ func (a *app) benchEnds(ctx context.Context, partitions []*client.Partition) ([]
 	ctx = a.Limit(ctx)
 	ends := make([]uint64, len(partitions))
 	for i, p := range partitions {
-		end, err := p.Barrier(ctx)
+		end, err := p.ReadIndex(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -257,14 +257,14 @@ func (w *worker) work(ctx context.Context, a *app, b bench) {
 	value := make([]byte, b.Size)
 	n := len(w.partitions)
 	own := w.partitions[w.number%n].Via(w.client)
-	if b.Work == "produce" {
+	if b.Workload == "produce" {
 		w.produce(ctx, a, b, own, value)
 		return
 	}
 	for began, more := w.pacer.wait(ctx); more && w.meter.err == nil; began, more = w.pacer.wait(ctx) {
 		op, cancel := context.WithTimeout(ctx, a.Timeout)
 		var err error
-		if b.Work == "read" {
+		if b.Workload == "read" {
 			_, err = own.Read(op, rand.Uint64N(w.ends[w.number%n]))
 			if cli.IsCode(err, wire.CodeInvalidOffset) || cli.IsCode(err, wire.CodeRecordNotFound) {
 				err = nil // the record was removed, and the server has looked for it
@@ -326,7 +326,7 @@ func (a *app) printBench(b bench, m *meter, took time.Duration) error {
 	if b.Topics > 0 {
 		loop += ", " + units.Count(b.Topics, "topic")
 	}
-	t.Add("work\t%s, %s, %s, pipeline %d, %s", b.Work, units.Size(b.Size), units.Count(b.Clients, "client"), b.Pipeline, loop)
+	t.Add("work\t%s, %s, %s, pipeline %d, %s", b.Workload, units.Size(b.Size), units.Count(b.Clients, "client"), b.Pipeline, loop)
 	t.Add("records\t%d in %s, %d failed", n, units.Duration(took), m.failed)
 	t.Add("throughput\t%.0f records/s, %s/s", rate, units.Size(int64(rate*float64(b.Size))))
 	for _, q := range benchQuantiles {

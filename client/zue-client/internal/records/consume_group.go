@@ -247,7 +247,7 @@ func (c *consumer) commit(ctx context.Context, kafka *kgo.Client, ranges []offse
 func explainGroup(name string, err error) error {
 	switch {
 	case errors.Is(err, kerr.GroupAuthorizationFailed):
-		return fmt.Errorf("the user may not use group %q: %s", name, cli.HintRights)
+		return fmt.Errorf("the user may not use group %q: %s", name, cli.HintPermissions)
 	case errors.Is(err, kerr.InconsistentGroupProtocol):
 		return fmt.Errorf("cannot join group %q: it is a share group, or its members use none of the assignors range, roundrobin and sticky: "+
 			"stop them first, or use another group", name)

@@ -52,7 +52,7 @@ type offsetRange struct {
 // find returns the ranges that the options select in topics, except for --last.
 func (c *consumer) find(ctx context.Context, names []string) (*source, error) {
 	o := &c.options
-	end, err := c.client.Log().Barrier(c.app.Limit(ctx)) // a follower may lag
+	end, err := c.client.Log().ReadIndex(c.app.Limit(ctx)) // a follower may lag
 	if err != nil {
 		return nil, err
 	}
@@ -95,7 +95,7 @@ func (c *consumer) addTopic(ctx context.Context, src *source, name string) error
 	defer cancel()
 	topic, err := c.client.Topic(ctx, name)
 	if err != nil {
-		return cli.NeedsRight(api.RightRead, err)
+		return cli.NeedsPermission(api.PermissionRead, err)
 	}
 	usage, err := topic.Usage(ctx)
 	if err != nil {

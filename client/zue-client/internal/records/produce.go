@@ -148,7 +148,7 @@ func (a *app) produce(ctx context.Context, s cli.Server, name string, o produceO
 	limited := a.Limit(ctx)
 	topic, err := c.Topic(limited, name)
 	if err != nil {
-		return cli.NeedsRight(api.RightWrite, err)
+		return cli.NeedsPermission(api.PermissionWrite, err)
 	}
 	only, err := o.onlyPartition(topic)
 	if err != nil {

@@ -133,7 +133,7 @@ func (c *topicCopy) begin(ctx context.Context, name string) (err error) {
 	}
 	own := client.Settings{}
 	for _, s := range settings {
-		if s.Own {
+		if s.Overridden {
 			own[s.Name] = cmp.Or(s.Value, " ") // an empty list; "" would mean the default
 		}
 	}

@@ -20,7 +20,7 @@ import (
 func (a *app) confirmLossOfTiered(ctx context.Context, s cli.Server, name string, settings client.Settings) error {
 	risky := maps.Clone(settings)
 	maps.DeleteFunc(risky, func(name, value string) bool {
-		return !keepsLess(api.Setting{Name: name, Value: "-1", Own: true}, value)
+		return !keepsLess(api.Setting{Name: name, Value: "-1", Overridden: true}, value)
 	})
 	if len(risky) == 0 { // even for a topic without limits
 		return nil
@@ -63,7 +63,7 @@ func keepsLess(old api.Setting, value string) bool {
 		return !strings.EqualFold(value, "true")
 	case "retention.ms", "retention.bytes":
 		if value == "" { // the server's default is unknown while the topic has its own value
-			return old.Own
+			return old.Overridden
 		}
 		before, _ := strconv.ParseInt(old.Value, 10, 64)
 		after, _ := strconv.ParseInt(value, 10, 64) // SplitSettings has checked it

@@ -318,9 +318,9 @@ func (a *app) describeTopic(ctx context.Context, s cli.Server, name string) erro
 		t.Add("\nsetting\tvalue")
 		shown := make([]topicSetting, len(settings))
 		for i, set := range settings {
-			shown[i] = topicSetting{set.Name, set.Value, !set.Own}
+			shown[i] = topicSetting{set.Name, set.Value, !set.Overridden}
 			value := cli.WithUnit(set.Name, set.Value)
-			if !set.Own {
+			if !set.Overridden {
 				value += " (default)"
 			}
 			t.Add("%s\t%s", cli.Printable(set.Name), value)

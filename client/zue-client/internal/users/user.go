@@ -115,9 +115,9 @@ func (a *app) userChanged(err error, done, name string) error {
 
 func (a *app) listUsers(ctx context.Context, c *client.Client) error {
 	type grant struct {
-		Right string `json:"right"`
-		On    string `json:"on"`
-		ACL   bool   `json:"acl,omitempty"`
+		Permission string `json:"permission"`
+		On         string `json:"on"`
+		ACL        bool   `json:"acl,omitempty"`
 	}
 	type user struct {
 		Name   string  `json:"name"`
@@ -133,11 +133,11 @@ func (a *app) listUsers(ctx context.Context, c *client.Client) error {
 	for _, u := range all {
 		grants, texts := []grant{}, []string{}
 		for _, g := range u.Grants {
-			text := fmt.Sprint(g.Right, " ", g.Pattern)
+			text := fmt.Sprint(g.Permission, " ", g.Pattern)
 			if g.ACL {
 				text += " (ACL)"
 			}
-			grants, texts = append(grants, grant{g.Right.String(), g.Pattern, g.ACL}), append(texts, text)
+			grants, texts = append(grants, grant{g.Permission.String(), g.Pattern, g.ACL}), append(texts, text)
 		}
 		list = append(list, user{u.Name, grants})
 		t.Add("%s\t%s", cli.Printable(u.Name), cli.Printable(cmp.Or(strings.Join(texts, ", "), "none")))
@@ -161,13 +161,13 @@ write on transaction:<id> allows using a transactional id, and describe allows s
 revoke also removes the ACLs that "user list" shows.`,
 		Example: fmt.Sprintf("  zue-client %s shop write orders --user root\n  zue-client %[1]s billing read 'orders*' --user root", name),
 	}, func(cmd *cobra.Command, args []string) (userAction, error) {
-		for right := api.RightDescribe; right <= api.MaxRight; right++ {
+		for right := api.PermissionDescribe; right <= api.MaxPermission; right++ {
 			if right.String() == args[1] {
 				return func(ctx context.Context, c *client.Client) error {
-					return a.userChanged(change(c, ctx, args[0], api.Grant{Right: right, Pattern: args[2]}), fmt.Sprintf(done, right, args[2]), args[0])
+					return a.userChanged(change(c, ctx, args[0], api.Grant{Permission: right, Pattern: args[2]}), fmt.Sprintf(done, right, args[2]), args[0])
 				}, nil
 			}
 		}
 		return nil, program.Usagef("right %q: must be read, write, admin or describe", args[1])
-	}, "user", "right", "topic")
+	}, "user", "permission", "topic")
 }

@@ -19,8 +19,8 @@ import (
 	"github.com/zue-log/zue/internal/units"
 )
 
-// maxAnswerBytes limits the body of an answer. JSON can make a record six times as long.
-const maxAnswerBytes = 256 << 20
+// maxResponseBytes limits the body of an answer. JSON can make a record six times as long.
+const maxResponseBytes = 256 << 20
 
 // minUploadRate is the slowest link, in bytes per second, for which a request gets enough time. The client cannot watch the progress of
 // an upload, because the buffers of the network take megabytes at once.
@@ -139,7 +139,7 @@ func (c *httpClient) attempt(parent context.Context, node string, call *httpCall
 		return err
 	}
 	defer response.Body.Close()
-	body, err := io.ReadAll(io.LimitReader(progressReader{response.Body, ctx}, maxAnswerBytes))
+	body, err := io.ReadAll(io.LimitReader(progressReader{response.Body, ctx}, maxResponseBytes))
 	switch {
 	case err != nil:
 		return err

@@ -79,9 +79,9 @@ function bucket(cluster) {
   const columns = [
     { title: "Location", cell: (b) => b.location },
     { title: "Upload lag", numeric: true, cell: (b) => el("span", { class: b.lag_seconds > b.interval_seconds && "bad" }, duration(b.lag_seconds)) },
-    { title: "Oldest base", numeric: true, cell: (b) => age(b.oldest_base) },
-    { title: "Newest base", numeric: true, cell: (b) => age(b.newest_base) },
-    { title: "Stored", numeric: true, cell: (b) => (b.newest_base ? bytes(b.stored_bytes) : "–") },
+    { title: "Oldest base", numeric: true, cell: (b) => age(b.oldest_base_backup) },
+    { title: "Newest base", numeric: true, cell: (b) => age(b.newest_base_backup) },
+    { title: "Stored", numeric: true, cell: (b) => (b.newest_base_backup ? bytes(b.stored_bytes) : "–") },
   ];
   if (upload?.tier?.objects || upload?.tier?.backlog_bytes) {
     columns.push(

@@ -19,7 +19,7 @@ export function openProduce(view, topic, onStored) {
     const onRecordsTab = view.names.length === 2;
     const href = address(["topics", topic.name], { ...(onRecordsTab && view.parameters), record: recordId(stored) });
     const place = `partition ${stored.partition}, offset ${stored.offset}`;
-    notify("Stored the record at ", topic.may.read ? link(href, place) : place, ".");
+    notify("Stored the record at ", topic.permissions.read ? link(href, place) : place, ".");
     view.refresh();
     onStored?.();
   });

@@ -14,8 +14,8 @@ export class Reader {
   scanned = 0;
   remaining = null; // offsets that are left in the direction of the read; null before the first answer
   problem = "";
-  // began and cursor are the points where the read began and where it has ended. Following moves both towards the end.
-  began = null;
+  // startCursor and cursor are the points where the read began and where it has ended. Following moves both towards the end.
+  startCursor = null;
   cursor = null;
   followedCount = 0;
   connected = false;
@@ -62,7 +62,7 @@ export class Reader {
         const answer = await get(this.resource, { ...this.filter, ...position, limit: pageSize - this.#page.length }, signal);
         if (signal.aborted) return;
         this.#page.push(...answer.records);
-        this.began ??= answer.began;
+        this.startCursor ??= answer.start_cursor;
         this.cursor = answer.cursor;
         this.scanned += answer.scanned;
         this.remaining = answer.remaining;
@@ -81,7 +81,7 @@ export class Reader {
     this.onChange();
   }
 
-  // follow adds the records after began, until pause is called or a problem is permanent. The order of the read must be "newest".
+  // follow adds the records after startCursor, until pause is called or a problem is permanent. The order of the read must be "newest".
   async follow() {
     if (this.following) return;
     this.#following = new AbortController();
@@ -107,14 +107,14 @@ export class Reader {
   }
 
   async #stream(signal) {
-    for await (const batch of events(this.resource, { ...this.filter, cursor: this.began }, signal)) {
+    for await (const batch of events(this.resource, { ...this.filter, cursor: this.startCursor }, signal)) {
       if (signal.aborted) return;
       this.connected = true;
       this.problem = "";
       for (const event of batch) {
         if (event.event === "problem") throw new Problem(JSON.parse(event.data));
         if (event.data) this.#add(event);
-        this.began = event.id ?? this.began;
+        this.startCursor = event.id ?? this.startCursor;
       }
       this.onChange();
     }

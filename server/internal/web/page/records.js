@@ -22,7 +22,7 @@ export function recordsTab(view, name) {
   const element = el("div");
   let browser;
   const show = (topic) => {
-    if (!topic.may.read) {
+    if (!topic.permissions.read) {
       if (!browser) patch(element, "You have no right to read the records of this topic.");
       return;
     }
@@ -133,7 +133,7 @@ class RecordBrowser {
       return;
     }
     // The address of a pause has the cursor, so a reload shows the same records. The reader stays, and goes on from there.
-    const state = this.#reader.following ? { live: "paused", cursor: this.#reader.began } : { live: "on" };
+    const state = this.#reader.following ? { live: "paused", cursor: this.#reader.startCursor } : { live: "on" };
     const parameters = { partition, search, ...state };
     this.#selection = selection(parameters);
     go(address(this.view.names, parameters), { replace: true });
@@ -195,7 +195,7 @@ function pager(view, reader) {
   const to = (point, backwards) => point && view.link({ cursor: point, back: backwards ? "true" : null, live: null, record: null });
   const atFirstRecord = !cursor && (!from || from === "oldest");
   const onwards = reader.remaining > 0 && to(reader.cursor, back);
-  const reverse = !atFirstRecord && to(reader.began, !back);
+  const reverse = !atFirstRecord && to(reader.startCursor, !back);
   const [previous, next] = back ? [onwards, reverse] : [reverse, onwards];
   return [pageLink(from ? "Older" : "Newer", previous), pageLink(from ? "Newer" : "Older", next)];
 }

@@ -25,9 +25,9 @@ export function topicView(view, name, tabName) {
       "Bytes/s": rate(topic.bytes_per_second, bytes),
     }));
     patch(actions,
-      topic.may.write && !topic.importing && button("Produce a record", () => openProduce(view, topic, tab.reload), "primary"),
-      topic.may.alter && button("Add partitions", () => openGrow(view, topic)),
-      topic.may.delete && button("Delete", () => openDelete(name)));
+      topic.permissions.write && !topic.importing && button("Produce a record", () => openProduce(view, topic, tab.reload), "primary"),
+      topic.permissions.alter && button("Add partitions", () => openGrow(view, topic)),
+      topic.permissions.delete && button("Delete", () => openDelete(name)));
     tab.show?.(topic);
   };
   const to = (...tail) => address(["topics", name, ...tail]);
@@ -54,9 +54,9 @@ function openTab(view, name, tabName) {
 function partitionsTab(view, name) {
   const columns = [
     { title: "Partition", field: "partition", cell: ({ partition }) => link(address(["topics", name], { partition }), partition) },
-    numeric("Start", "start"),
+    numeric("Log start offset", "log_start_offset"),
     numeric("End", "end"),
-    numeric("Stable end", "stable_end"),
+    numeric("Last stable offset", "last_stable_offset"),
     numeric("Size", "bytes", bytes),
   ];
   const list = new List(view, { noun: "partition", columns, key: (p) => String(p.partition) });
@@ -70,17 +70,17 @@ function settingsTab(view, name) {
   };
   const columns = [
     { title: "Setting", field: "rank", cell: (s) => s.name },
-    { title: "Value", cell: (s) => [s.own ? el("b", {}, s.value) : quiet(s.value), " ", quiet(meaning(s))] },
-    { title: "Source", cell: (s) => (s.own ? `this topic (default: ${s.default || "empty"})` : quiet("default")) },
+    { title: "Value", cell: (s) => [s.overridden ? el("b", {}, s.value) : quiet(s.value), " ", quiet(meaning(s))] },
+    { title: "Source", cell: (s) => (s.overridden ? `this topic (default: ${s.default || "empty"})` : quiet("default")) },
     { title: "", numeric: true, cell: (s) => s.changeable && changeButton(s) },
   ];
   const list = new List(view, { noun: "setting", columns, key: (s) => s.name });
   const denied = el("p", {}, "You have no right to see the settings of this topic.");
-  const show = ({ settings, may }) => {
+  const show = ({ settings, permissions }) => {
     denied.hidden = settings.length > 0;
     list.element.hidden = settings.length === 0;
     // The topic's own settings come first.
-    list.showAll(settings.map((s) => ({ ...s, rank: `${s.own ? 0 : 1} ${s.name}`, changeable: may.alter })));
+    list.showAll(settings.map((s) => ({ ...s, rank: `${s.overridden ? 0 : 1} ${s.name}`, changeable: permissions.alter })));
   };
   return { element: [denied, list.element], show };
 }

@@ -22,7 +22,7 @@ const columns = [
 ];
 
 export function usersView(view) {
-  const text = (user) => [user.name, ...user.grants.map((g) => `${g.right} on ${g.on}`)].join("\n");
+  const text = (user) => [user.name, ...user.grants.map((g) => `${g.permission} on ${g.on}`)].join("\n");
   const list = new List(view, { noun: "user", columns, key: (user) => user.name, text });
   const hint = el("p", { class: "quiet" }, "Only administrators see other users. To change users or rights, use zue-client.");
   return [

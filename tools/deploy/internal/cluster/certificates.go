@@ -12,7 +12,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zue-log/zue/internal/authority"
+	"github.com/zue-log/zue/internal/pki"
 )
 
 const (
@@ -20,12 +20,12 @@ const (
 	caName, caKeyName = "ca.pem", "ca.key"
 
 	certificateLife = 365 * 24 * time.Hour
-	authorityLife   = 10 * certificateLife
+	caLifetime      = 10 * certificateLife
 )
 
-// NewAuthority creates a directory for Inventory.TLS with a new authority. If the directory exists, the error is fs.ErrExist.
-func NewAuthority(dir string) error {
-	ca, err := authority.New(time.Now().Add(authorityLife))
+// NewCA creates a directory for Inventory.TLS with a new authority. If the directory exists, the error is fs.ErrExist.
+func NewCA(dir string) error {
+	ca, err := pki.NewCA(time.Now().Add(caLifetime))
 	if err != nil {
 		return err
 	}
@@ -66,7 +66,7 @@ func (n *node) issue(keyFile string, ca []byte) ([]byte, error) {
 	}
 	now := time.Now()
 	for block, rest := pem.Decode(ca); block != nil; block, rest = pem.Decode(rest) {
-		issuer := authority.Pair{Cert: pem.EncodeToMemory(block), Key: key}
+		issuer := pki.Pair{Cert: pem.EncodeToMemory(block), Key: key}
 		parsed, err := tls.X509KeyPair(issuer.Cert, issuer.Key)
 		if err != nil {
 			continue
@@ -76,7 +76,7 @@ func (n *node) issue(keyFile string, ca []byte) ([]byte, error) {
 		}
 		// A server warns before its certificate expires, but not before the authority does.
 		life := min(certificateLife, parsed.Leaf.NotAfter.Sub(now))
-		pair, err := authority.Issue(issuer, authority.Request{Hosts: []string{n.Host()}, Node: true, Expires: now.Add(life)})
+		pair, err := pki.Issue(issuer, pki.Request{Hosts: []string{n.Host()}, Node: true, Expires: now.Add(life)})
 		if err != nil {
 			return nil, err
 		}
@@ -98,7 +98,7 @@ func verify(cert, ca []byte, host string, at time.Time) error {
 			return err
 		}
 	}
-	if !authority.IsNode(pair.Leaf) {
+	if !pki.IsNode(pair.Leaf) {
 		return errors.New("the certificate lacks the alternative name URI:zue:node")
 	}
 	return nil

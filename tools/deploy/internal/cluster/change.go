@@ -39,11 +39,11 @@ func (c *Cluster) secret() ([]byte, error) {
 
 // compare returns what must change on the machine so that it has all files, and the build b. If b is nil, a machine with
 // programs keeps them, and a machine without programs gets the build of this computer.
-func (c *Cluster) compare(n *node, join bool, founders []byte, b *build) (change, error) {
+func (c *Cluster) compare(n *node, join bool, initialVoters []byte, b *build) (change, error) {
 	if err := n.checkDir(); err != nil {
 		return change{}, err
 	}
-	files, err := n.different(n.files(join, founders))
+	files, err := n.different(n.files(join, initialVoters))
 	if err != nil {
 		return change{}, err
 	}
@@ -152,8 +152,8 @@ func (c *Cluster) apply(ctx context.Context, n *node, ch change) error {
 }
 
 // update applies the change that [Cluster.compare] finds.
-func (c *Cluster) update(ctx context.Context, n *node, join bool, founders []byte, b *build) error {
-	ch, err := c.compare(n, join, founders, b)
+func (c *Cluster) update(ctx context.Context, n *node, join bool, initialVoters []byte, b *build) error {
+	ch, err := c.compare(n, join, initialVoters, b)
 	if err != nil {
 		return err
 	}

@@ -9,21 +9,21 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/internal/authority"
+	"github.com/zue-log/zue/internal/pki"
 )
 
 // secured is a cluster of three running nodes with TLS, without machines.
 type secured struct {
 	*Cluster
 	t  *testing.T
-	ca authority.Pair
+	ca pki.Pair
 }
 
 func newSecured(t *testing.T) *secured {
 	text := "node 1 10.0.0.1:1\nnode 2 10.0.0.2:1\nnode 3 10.0.0.3:1\nsecret secret\ntls ."
 	inv, err := ParseInventory(filepath.Join(t.TempDir(), "f"), []byte(text))
 	require.NoError(t, err)
-	s := &secured{Cluster: &Cluster{inv: inv}, t: t, ca: newAuthority(t, authorityLife)}
+	s := &secured{Cluster: &Cluster{inv: inv}, t: t, ca: newCA(t, caLifetime)}
 	for _, n := range inv.Nodes {
 		s.nodes = append(s.nodes, &node{Node: n})
 	}
@@ -34,8 +34,8 @@ func newSecured(t *testing.T) *secured {
 	return s
 }
 
-func newAuthority(t *testing.T, life time.Duration) authority.Pair {
-	ca, err := authority.New(time.Now().Add(life))
+func newCA(t *testing.T, life time.Duration) pki.Pair {
+	ca, err := pki.NewCA(time.Now().Add(life))
 	require.NoError(t, err)
 	return ca
 }
@@ -52,8 +52,8 @@ func (s *secured) up() {
 	}
 }
 
-func (s *secured) issue(ca authority.Pair, host string, isNode bool, life time.Duration) authority.Pair {
-	pair, err := authority.Issue(ca, authority.Request{Hosts: []string{host}, Node: isNode, Expires: time.Now().Add(life)})
+func (s *secured) issue(ca pki.Pair, host string, isNode bool, life time.Duration) pki.Pair {
+	pair, err := pki.Issue(ca, pki.Request{Hosts: []string{host}, Node: isNode, Expires: time.Now().Add(life)})
 	require.NoError(s.t, err)
 	return pair
 }
@@ -71,11 +71,11 @@ func TestRenewal(t *testing.T) {
 
 func TestOwnCertificateIsChecked(t *testing.T) {
 	s := newSecured(t)
-	for want, pair := range map[string]authority.Pair{
+	for want, pair := range map[string]pki.Pair{
 		"not 10.0.0.1":      s.issue(s.ca, "10.0.0.2", true, time.Hour),
 		"URI:zue:node":      s.issue(s.ca, "10.0.0.1", false, time.Hour),
 		"has expired":       s.issue(s.ca, "10.0.0.1", true, -time.Minute),
-		"unknown authority": s.issue(newAuthority(t, time.Hour), "10.0.0.1", true, time.Hour),
+		"unknown authority": s.issue(newCA(t, time.Hour), "10.0.0.1", true, time.Hour),
 		"does not match":    {Cert: s.issue(s.ca, "10.0.0.1", true, time.Hour).Cert, Key: s.ca.Key},
 	} {
 		s.write("node-1.pem", pair.Cert)
@@ -86,7 +86,7 @@ func TestOwnCertificateIsChecked(t *testing.T) {
 
 // No step of a change of the authority can be skipped.
 func TestReplaceAuthority(t *testing.T) {
-	s, next := newSecured(t), newAuthority(t, time.Hour)
+	s, next := newSecured(t), newCA(t, time.Hour)
 	s.write(caName, s.ca.Cert, s.ca.Key)
 	require.ErrorContains(t, s.planCredentials(), "has a private key")
 	s.write(caName, s.ca.Cert, next.Cert)

@@ -211,8 +211,8 @@ func (n *Node) Port() string {
 	return port
 }
 
-// founders returns the cluster.conf with which all nodes of the inventory start a new cluster.
-func (inv *Inventory) founders() ([]byte, error) {
+// initialVoters returns the cluster.conf with which all nodes of the inventory start a new cluster.
+func (inv *Inventory) initialVoters() ([]byte, error) {
 	text := []byte("# Written by zue-deploy. Only the first start of the cluster uses this list.\n")
 	for i, n := range inv.Nodes {
 		role := "follower"

@@ -36,9 +36,9 @@ func TestTemplate(t *testing.T) {
 	require.Equal(t, []machine.Hop{{User: "admin", Address: "10.0.0.1:22"}}, inv.Nodes[0].Route)
 	require.Equal(t, []machine.Hop{{User: "root", Address: "10.0.0.2:22"}}, inv.Nodes[1].Route)
 	require.Equal(t, "[fd00::3]:9000", inv.Nodes[2].Address)
-	founders, err := inv.founders()
+	initialVoters, err := inv.initialVoters()
 	require.NoError(t, err)
-	require.Contains(t, string(founders), "node 1 10.0.0.1 9000 leader\nnode 2 10.0.0.2 9000 follower\n")
+	require.Contains(t, string(initialVoters), "node 1 10.0.0.1 9000 leader\nnode 2 10.0.0.2 9000 follower\n")
 }
 
 // Each error names the line.

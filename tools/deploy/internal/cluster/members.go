@@ -33,9 +33,9 @@ func (c *Cluster) join(ctx context.Context, id core.NodeID, command string) erro
 	if err != nil {
 		return err
 	}
-	if founded, err := c.founded(ctx); err != nil {
+	if bootstrapped, err := c.bootstrapped(ctx); err != nil {
 		return err
-	} else if !founded {
+	} else if !bootstrapped {
 		return errors.New("no node of the cluster is running: start the cluster with \"zue-deploy up\"")
 	}
 	if err := c.prepareGrowth(ctx); err != nil {

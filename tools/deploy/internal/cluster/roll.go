@@ -98,7 +98,7 @@ func (c *Cluster) Restart(ctx context.Context, ids []core.NodeID) error {
 
 // checkMembers returns an error if one of these nodes is not set up, or waits to join the cluster.
 func (c *Cluster) checkMembers(ctx context.Context, nodes []*node) error {
-	_, _ = c.founded(ctx) // servers that do not answer may need the restart
+	_, _ = c.bootstrapped(ctx) // servers that do not answer may need the restart
 	for _, n := range nodes {
 		if n.settings == nil {
 			return fmt.Errorf("%v is not set up yet: run \"zue-deploy up\"", n)

@@ -33,7 +33,7 @@ type state struct {
 	build    string
 	packaged bool
 	active   bool // the server listens
-	// [Cluster.founded] finds out whether the server is a member of the cluster, or waits to join it. Both are false if it
+	// [Cluster.bootstrapped] finds out whether the server is a member of the cluster, or waits to join it. Both are false if it
 	// does not answer.
 	member, waiting bool
 	// settings is the content of /etc/zue/server.env if zue-deploy has written it, otherwise nil.
@@ -93,7 +93,7 @@ const header = "# Written by zue-deploy. Change its inventory instead, and run \
 
 // files returns the files that the machine must have. join says whether the node joins an existing cluster. founders is
 // the cluster.conf of a new cluster, or nil to keep the file of the machine.
-func (n *node) files(join bool, founders []byte) []file {
+func (n *node) files(join bool, initialVoters []byte) []file {
 	args := fmt.Sprintf("ZUE_ARGS=%s %s", n.Port(), path.Join(n.Dir, "data"))
 	if join {
 		args += fmt.Sprintf("\nZUE_JOIN=%d", n.ID)
@@ -108,8 +108,8 @@ func (n *node) files(join bool, founders []byte) []file {
 		settings = fmt.Appendf(settings, "ZUE_%s=%s\n", strings.ToUpper(strings.ReplaceAll(flag, "-", "_")), n.Flags[flag])
 	}
 	files := n.wants.files()
-	if founders != nil {
-		files = append(files, file{confPath, founders, 0o644})
+	if initialVoters != nil {
+		files = append(files, file{confPath, initialVoters, 0o644})
 	}
 	if !n.packaged {
 		files = append(files, file{unitPath, packaging.Unit, 0o644})

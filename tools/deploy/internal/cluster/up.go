@@ -32,11 +32,11 @@ func (c *Cluster) Up(ctx context.Context) error {
 	if err := c.startStopped(ctx, c.choose(isSetUp), nil); err != nil {
 		return err
 	}
-	founded, err := c.founded(ctx)
+	bootstrapped, err := c.bootstrapped(ctx)
 	if err != nil {
 		return err
 	}
-	if !founded {
+	if !bootstrapped {
 		return c.found(ctx)
 	}
 	isMember := func(n *node) bool { return isSetUp(n) && !n.waiting }
@@ -51,22 +51,22 @@ func (c *Cluster) Up(ctx context.Context) error {
 	return errors.Join(append(problems, c.waitReady(ctx, members))...)
 }
 
-// founded reports whether the cluster exists, that is whether it has started once. If it does, founded also finds the
+// bootstrapped reports whether the cluster exists, that is whether it has started once. If it does, founded also finds the
 // nodes that wait to join it. It asks each server, because a waiting one does not know the cluster.
-func (c *Cluster) founded(ctx context.Context) (bool, error) {
-	var founded atomic.Bool
+func (c *Cluster) bootstrapped(ctx context.Context) (bool, error) {
+	var bootstrapped atomic.Bool
 	err := c.each(c.choose(running), func(n *node) error {
 		v, err := c.lookFrom(ctx, n)
 		if err != nil {
 			return err
 		}
-		if n.member = v.founded(); n.member {
-			founded.Store(true)
+		if n.member = v.bootstrapped(); n.member {
+			bootstrapped.Store(true)
 		}
 		n.waiting = !n.member
 		return nil
 	})
-	if founded.Load() {
+	if bootstrapped.Load() {
 		return true, nil // a server that does not answer changes nothing
 	}
 	for _, n := range c.nodes {
@@ -89,12 +89,12 @@ func (c *Cluster) found(ctx context.Context) error {
 		return fmt.Errorf("%v was a member of a cluster, but no machine has that cluster's log: mount the data volumes, or restore a backup. "+
 			"To start an empty cluster instead, run \"zue-deploy down\", and delete %s on all machines", joined[0], settingsPath)
 	}
-	founders, err := c.inv.founders()
+	initialVoters, err := c.inv.initialVoters()
 	if err != nil {
 		return err
 	}
 	err = c.each(c.nodes, func(n *node) error {
-		return c.update(ctx, n, false, founders, nil)
+		return c.update(ctx, n, false, initialVoters, nil)
 	})
 	if err != nil {
 		return err
@@ -117,11 +117,11 @@ func (c *Cluster) Plan(ctx context.Context) error {
 	if err := c.planCredentials(); err != nil {
 		return err
 	}
-	founded, err := c.founded(ctx)
+	bootstrapped, err := c.bootstrapped(ctx)
 	if err != nil {
 		return err
 	}
-	founders, err := c.inv.founders()
+	initialVoters, err := c.inv.initialVoters()
 	if err != nil {
 		return err
 	}
@@ -130,10 +130,10 @@ func (c *Cluster) Plan(ctx context.Context) error {
 		return err
 	}
 	for _, n := range c.choose(reachable) {
-		conf := founders
+		conf := initialVoters
 		if n.settings != nil {
 			conf = nil
-		} else if founded {
+		} else if bootstrapped {
 			c.event(n, "differs", "not part of the cluster: \"zue-deploy add %d\" adds it", n.ID)
 			continue
 		}
@@ -144,8 +144,8 @@ func (c *Cluster) Plan(ctx context.Context) error {
 	return c.unreachable()
 }
 
-func (c *Cluster) planNode(n *node, founders []byte, local *build) error {
-	ch, err := c.compare(n, n.joined(), founders, local)
+func (c *Cluster) planNode(n *node, initialVoters []byte, local *build) error {
+	ch, err := c.compare(n, n.joined(), initialVoters, local)
 	if err != nil {
 		return err
 	}

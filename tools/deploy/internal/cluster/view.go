@@ -104,8 +104,8 @@ func parseView(out string, err error) (*view, error) {
 	return &view{health.NewCluster(nodes)}, nil
 }
 
-// founded reports whether a node is or was a member of a cluster.
-func (v *view) founded() bool {
+// bootstrapped reports whether a node is or was a member of a cluster.
+func (v *view) bootstrapped() bool {
 	return slices.ContainsFunc(v.Nodes, func(n health.Node) bool { return n.Status != nil && n.Status.Role != api.RoleWaiting })
 }
 

@@ -32,8 +32,8 @@ type Login struct {
 	known   ssh.HostKeyCallback
 }
 
-// NewLogin reads the keys from ~/.ssh, and connects to the agent of SSH_AUTH_SOCK, if there is one.
-func NewLogin() (*Login, error) {
+// NewAuth reads the keys from ~/.ssh, and connects to the agent of SSH_AUTH_SOCK, if there is one.
+func NewAuth() (*Login, error) {
 	home, err := os.UserHomeDir()
 	if err != nil {
 		return nil, fmt.Errorf("find the ssh keys: %w", err)

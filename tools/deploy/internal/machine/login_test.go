@@ -35,7 +35,7 @@ func TestHostKeys(t *testing.T) {
 	require.NoError(t, os.Mkdir(filepath.Join(home, ".ssh"), 0o700))
 	known := knownhosts.Line([]string{knownhosts.HashHostname("log1")}, key) // as OpenSSH writes it on Debian
 	require.NoError(t, os.WriteFile(filepath.Join(home, ".ssh/known_hosts"), []byte(known+"\n"), 0o600))
-	l, err := NewLogin()
+	l, err := NewAuth()
 	require.NoError(t, err)
 	defer l.Close()
 	remote := &net.TCPAddr{IP: net.IPv4(10, 0, 0, 1), Port: 22}
@@ -54,7 +54,7 @@ func TestAgent(t *testing.T) {
 	socket, err := net.Listen("unix", "agent")
 	require.NoError(t, err)
 	defer socket.Close()
-	l, err := NewLogin()
+	l, err := NewAuth()
 	require.NoError(t, err)
 	defer l.Close()
 	conn, err := socket.Accept()

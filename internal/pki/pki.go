@@ -1,5 +1,5 @@
-// Package authority is a small certificate authority for the nodes of one cluster.
-package authority
+// Package pki is a small certificate authority for the nodes of one cluster.
+package pki
 
 import (
 	"cmp"
@@ -29,8 +29,8 @@ func IsNode(c *x509.Certificate) bool {
 // Pair is a certificate and its private key, both as PEM.
 type Pair struct{ Cert, Key []byte }
 
-// New returns a new authority that is valid until expires.
-func New(expires time.Time) (Pair, error) {
+// NewCA returns a new authority that is valid until expires.
+func NewCA(expires time.Time) (Pair, error) {
 	template := &x509.Certificate{
 		Subject: pkix.Name{CommonName: "Zue authority " + rand.Text()[:8]}, NotAfter: expires,
 		IsCA: true, BasicConstraintsValid: true, MaxPathLenZero: true, KeyUsage: x509.KeyUsageCertSign,

@@ -1,6 +1,6 @@
-// Package fault has the one type of error that passes from the server's lower layers to its protocols. A fault has a
+// Package errcode has the one type of error that passes from the server's lower layers to its protocols. A fault has a
 // [Kind], which each protocol translates with one table, and a message for people.
-package fault
+package errcode
 
 import (
 	"errors"
@@ -9,7 +9,7 @@ import (
 )
 
 // Kind says why a request has failed, as far as a client's program can react to it. It is also an error, so
-// errors.Is(err, fault.NotLeader) finds the faults of this kind. Nodes send kinds to each other, so their values never change.
+// errors.Is(err, errcode.NotLeader) finds the faults of this kind. Nodes send kinds to each other, so their values never change.
 type Kind string
 
 // Kinds of faults of the node. After IO, QuorumFailed and Timeout, a change may have been applied. After the others, it has

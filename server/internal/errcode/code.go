@@ -1,4 +1,4 @@
-package fault
+package errcode
 
 import "github.com/zue-log/zue/net/wire"
 
