@@ -205,7 +205,7 @@ func (c *conn) answer(q call, f wire.Frame) error {
 		return c.distrust(q, fmt.Errorf("expected %s, but got %s", q.want, f.Type))
 	}
 	if err := q.waiter.answered(f.Payload); errors.As(err, &refusal) {
-		c.fail(q, ErrNotApplied, refusal) // of the only partition in the request
+		c.fail(q, ErrNotApplied, err) // of the only partition in the request
 	} else if err != nil {
 		return c.distrust(q, err)
 	}

@@ -92,7 +92,7 @@ func (t *Topic) refresh() {
 func (t *Topic) find(ctx context.Context, usage bool) (api.Topic, error) {
 	found, err := t.client.findTopic(ctx, t.name, usage)
 	if err == nil && found.Partitions[0].Number != (*t.partitions.Load())[0].number {
-		err = newOpError(subject{op: OpTopics}, t.client.Address(), nil, unknownTopic(t.name))
+		err = newOpError(subject{op: OpTopics}, t.client.Address(), nil, &UnknownTopicError{Topic: t.name})
 	}
 	return found, err
 }

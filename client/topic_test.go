@@ -210,7 +210,7 @@ func TestErrorsOfTopics(t *testing.T) {
 	ctx := within(t, time.Minute)
 	_, err := c.Topic(ctx, "orders")
 	require.ErrorIs(t, err, ErrUnknownTopic)
-	require.EqualError(t, err, `get topics from `+s.Address()+`: unknown_topic: topic "orders" does not exist: create it first`)
+	require.EqualError(t, err, `get topics from `+s.Address()+`: unknown_topic: topic "orders" does not exist`)
 
 	topic := topicOf(t, c, "orders", 2)
 	for _, i := range []int{-1, 2, math.MaxInt} {

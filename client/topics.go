@@ -68,14 +68,23 @@ func (c *Client) findTopic(ctx context.Context, name string, usage bool) (api.To
 		case err != nil:
 			return api.Topic{}, err
 		case len(m.Topics) != 1 || len(m.Topics[0].Partitions) == 0:
-			return api.Topic{}, unknownTopic(name)
+			return api.Topic{}, &UnknownTopicError{Topic: name}
 		}
 		return m.Topics[0], nil
 	})
 }
 
-func unknownTopic(name string) error {
-	return &wire.Error{Code: wire.CodeUnknownTopic, Message: fmt.Sprintf("topic %q does not exist: create it first", name)}
+// UnknownTopicError is the cause of an [OpError] if a topic that was looked up by its name does not exist.
+type UnknownTopicError struct {
+	Topic string
+}
+
+// Error implements error.
+func (e *UnknownTopicError) Error() string { return e.Unwrap().Error() }
+
+// Unwrap returns a [*wire.Error] with the code that a server sends for an unknown topic.
+func (e *UnknownTopicError) Unwrap() error {
+	return &wire.Error{Code: wire.CodeUnknownTopic, Message: fmt.Sprintf("topic %q does not exist", e.Topic)}
 }
 
 // Settings are settings of a topic, by Kafka's names, such as "retention.ms". The empty value "" is the server's

@@ -96,9 +96,10 @@ type apiRecord struct {
 }
 
 type apiPage struct {
-	Records             []apiRecord
-	Cursor, StartCursor string
-	Scanned, Remaining  int
+	Records            []apiRecord
+	Cursor             string
+	StartCursor        string `json:"start_cursor"`
+	Scanned, Remaining int
 }
 
 func (a *httpAPI) page(path string) apiPage {

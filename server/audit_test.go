@@ -73,7 +73,7 @@ func TestChangesOfTopicsAndUsersAreLogged(t *testing.T) {
 	for _, change := range []string{
 		`"settings changed" topic=mine settings="retention.ms=1000000"`, `"partitions added" topic=mine partitions=3`,
 		`"partition trimmed" topic=mine partition=0 before=1`, `"topic created" topic=mine partitions=1`, `"topic deleted" topic=theirs`,
-		`"user added" user=reader`, `"right revoked" user=reader right=read on=mi*`, `"right granted" user=reader right=read on=acl`,
+		`"user added" user=reader`, `"right revoked" user=reader permission=read on=mi*`, `"right granted" user=reader right=read on=acl`,
 	} {
 		c.requireChange(change)
 	}

@@ -73,7 +73,7 @@ func TestEachOperationChecksPermissions(t *testing.T) {
 			request := marshaled(t, map[string]any{"operation": op.Name, "argument": argument, "by": by})
 			answer, err := follower.current.cluster.Forward(t.Context(), c.led.id, request)
 			require.NoError(t, err)
-			return decoded[struct{ Fault *errcode.Error }](t, string(answer)).Fault
+			return decoded[struct{ Error *errcode.Error }](t, string(answer)).Error
 		}
 		t.Log(op.Name)
 		anonymous := c.led.dial()

@@ -306,3 +306,32 @@ func TestInterruptEndsConsumeWithBlockedOutput(t *testing.T) {
 	require.Contains(t, stderr.String(), "standard output was blocked")
 	require.Equal(t, ok("unread\n"), runOn(t, port)("", "consume default --group g"), "the record was not committed")
 }
+
+func TestConsumeSearch(t *testing.T) {
+	t.Parallel()
+	s := wiretest.Start(t, wiretest.Options{})
+	for _, record := range []string{"1 Notebook", "book pen", "3 ink"} {
+		require.Equal(t, exitOK, at(t, s, "append", record).code)
+	}
+	require.Equal(t, ok("Notebook\npen\n"), at(t, s, "consume", "default --search BOOK"))
+	require.Equal(t, ok("pen\n"), at(t, s, "consume", "default --search book --last 1"))
+	require.Equal(t, ok(""), at(t, s, "consume", "default --search paper"))
+	// A group would commit the offsets of the records that the search has skipped.
+	for _, args := range []string{"book --group g", "", strings.Repeat("x", 20_000)} {
+		require.Equal(t, exitUsage, at(t, s, "consume", "default --search="+args).code)
+	}
+}
+
+func TestMistypedTopic(t *testing.T) {
+	t.Parallel()
+	s := wiretest.Start(t, wiretest.Options{})
+	for _, name := range []string{"package", "packages", "ab"} {
+		require.Equal(t, exitOK, at(t, s, "topic create", name).code)
+	}
+	for _, command := range []string{"consume", "consume --group g", "topic describe"} {
+		for _, typed := range []string{"pakages", "PACKAGES"} {
+			requireFailure(t, s, `does not exist; did you mean "packages"?`, at(t, s, command, typed))
+		}
+		requireFailure(t, s, "does not exist\n", at(t, s, command, "xy"))
+	}
+}

@@ -63,19 +63,37 @@ func TestTrim(t *testing.T) {
 	require.Equal(t, ok("orders/1 starts at offset 2\n"), at(t, s, "topic trim", "orders --partition 1 --before 2 --yes"))
 	require.Equal(t, ok("orders/1 starts at offset 2\n"), at(t, s, "topic trim", "orders --partition 1 --before 0 --yes"), "these records were removed already")
 	requireFailure(t, s, "remove records before offset 6 of orders/1 via HOST: invalid_offset", at(t, s, "topic trim", "orders --partition 1 --before 6 --yes"))
-	require.Equal(t, ok(`{"topic":"orders","partition":1,"first_offset":5}`+"\n"), at(t, s, "topic trim", "orders --partition 1 --before end --yes --json"))
+	require.Equal(t, ok(`{"topic":"orders","partition":1,"log_start_offset":5}`+"\n"), at(t, s, "topic trim", "orders --partition 1 --before end --yes --json"))
 	require.Contains(t, at(t, s, "topic describe", "orders").stdout, "1          5      5    0 B\n")
 	require.Equal(t, ok("default/0 starts at offset 0\n"), at(t, s, "topic trim", "default --before end --yes"))
 	requireFailure(t, s, `topic "lost" does not exist`, at(t, s, "topic trim", "lost --before 1 --yes"))
 
 	for args, want := range map[string]string{
-		"orders --before 1 --yes": `missing: --partition, from 0 to 1, because topic "orders" has 2 partitions`,
-		"orders --before x --yes": "--before x: must be an offset, or end for all records",
-		"orders --yes":            "missing: --before",
-		"orders --before 1":       "missing: --yes, because trim can ask only if standard input is a terminal",
+		"orders --before 1 --yes":                       `missing: --partition or --all-partitions, because topic "orders" has 2 partitions`,
+		"orders --before 1 -p 0 --all-partitions --yes": "--all-partitions",
+		"orders --before x --yes":                       "--before x: must be an offset, or end for all records",
+		"orders --yes":                                  "missing: --before",
+		"orders --before 1":                             "missing: --yes, because trim can ask only if standard input is a terminal",
 	} {
 		got := at(t, s, "topic trim", args)
 		require.Equal(t, exitUsage, got.code, args)
 		require.Contains(t, got.stderr, want)
 	}
+}
+
+func TestTrimAllPartitions(t *testing.T) {
+	t.Parallel()
+	s := wiretest.Start(t, wiretest.Options{})
+	require.Equal(t, exitOK, at(t, s, "topic create", "orders --partitions 3").code)
+	for _, partition := range []string{"0", "2", "2", "2"} {
+		require.Equal(t, exitOK, at(t, s, "append", "k v --topic orders --partition "+partition).code)
+	}
+	trim := func(before string) result {
+		return at(t, s, "topic trim", "orders --all-partitions -y --before "+before)
+	}
+	requireFailure(t, s, "--before 4: no partition", trim("4"))
+	const emptied = "orders/0 starts at offset 1\norders/1 starts at offset 0\n"
+	require.Equal(t, ok(emptied+"orders/2 starts at offset 2\n"), trim("2"))
+	require.Equal(t, ok("v\n"), at(t, s, "consume", "orders"))
+	require.Equal(t, ok(emptied+"orders/2 starts at offset 3\n"), trim("end"))
 }

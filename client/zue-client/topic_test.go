@@ -48,9 +48,9 @@ users    1           0        0 B    compact, 7d, 1GiB
 2          0      0    0 B
 3          0      1    51 B
 `)
-	require.Contains(t, at(t, s, "topic describe", "users --json").stdout, `{"topic":"users","partitions":[{"partition":0,"first_offset":0,"end_offset":0,"bytes":0}],`+
+	require.Contains(t, at(t, s, "topic describe", "users --json").stdout, `{"topic":"users","partitions":[{"partition":0,"log_start_offset":0,"end_offset":0,"bytes":0}],`+
 		`"settings":[{"name":"retention.ms","value":"604800000","default":false},{"name":"retention.bytes",`)
-	requireFailure(t, s, `get topics from HOST: unknown_topic: topic "lost" does not exist: create it first`+"\nhint: \"zue-client topic list\"", at(t, s, "topic describe", "lost"))
+	requireFailure(t, s, `get topics from HOST: unknown_topic: topic "lost" does not exist`+"\nhint: \"zue-client topic list\"", at(t, s, "topic describe", "lost"))
 
 	require.Equal(t, result{exitOK, "topic orders has 8 partitions\n",
 		"zue-client: most keys have moved to other partitions: their new records are not in order with the old ones\n"},
@@ -170,7 +170,7 @@ func TestRecordsOfATopic(t *testing.T) {
 	requireFailure(t, s, `topic "orders" has no partition 4: it has partitions 0 to 3`, at(t, s, "read", "--topic orders --partition 4 0"))
 	requireFailure(t, s, `topic "one" has no partition -1: it has only partition 0`, at(t, s, "append", "--topic one --partition -1 k v"))
 	for _, command := range []string{"append", "read", "bench"} {
-		requireFailure(t, s, `topic "lost" does not exist: create it first`, at(t, s, command, map[string]string{"append": "k v", "read": "0"}[command]+" --topic lost"))
+		requireFailure(t, s, `topic "lost" does not exist`, at(t, s, command, map[string]string{"append": "k v", "read": "0"}[command]+" --topic lost"))
 	}
 	requireFailure(t, s, `hint: committed records end before offset 1; to wait for more, run "zue-client consume one --partition 0 --from 1 --follow"`,
 		at(t, s, "read", "--topic one 9"))

@@ -5,6 +5,8 @@ package program
 import (
 	"runtime/debug"
 	"strings"
+
+	"github.com/spf13/cobra"
 )
 
 // commit is set by the linker in stamped Bazel builds. In others, it is the name of the variable, in braces.
@@ -42,4 +44,18 @@ func Commit() string {
 		return ""
 	}
 	return revision + suffix
+}
+
+// VersionCommand returns the subcommand "version", which prints the same line as the flag --version.
+func VersionCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "version",
+		Short: "Print the version",
+		Args:  cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			root := cmd.Root()
+			root.SetArgs([]string{"--version"})
+			return root.Execute()
+		},
+	}
 }

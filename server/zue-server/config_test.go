@@ -143,3 +143,9 @@ func TestBucketFlags(t *testing.T) {
 	}
 	require.Contains(t, refused(t, exitUsage, "0", "d", "--bucket-keep", "long"), "--bucket-keep")
 }
+
+func TestVersionCommand(t *testing.T) {
+	require.Contains(t, succeeds(t, "version"), server.Version)
+	require.Equal(t, succeeds(t, "--version"), succeeds(t, "version"))
+	require.EqualError(t, checkArgs(command(io.Discard), []string{"verison"}), `"verison" is neither a command nor a port`)
+}

@@ -12,8 +12,10 @@ import (
 	"runtime"
 	"runtime/debug"
 	"strconv"
+	"strings"
 	"syscall"
 	"time"
+	"unicode"
 
 	"github.com/spf13/cobra"
 
@@ -96,7 +98,7 @@ and ZUE_PEERS, it needs no arguments. docs/reference/configuration.md describes 
 	cmd.SetFlagErrorFunc(flagError)
 	c.flags(cmd.Flags())
 	cmd.AddCommand(checkBucketCommand(), devCommand(stderr), healthCommand(), recoverCommand(), restoreCommand(), salvageCommand(), verifyCommand(), program.DocsCommand())
-	cmd.AddCommand(dismissCutCommand(), rejoinCommand(), staySeparateCommand())
+	cmd.AddCommand(dismissCutCommand(), rejoinCommand(), staySeparateCommand(), program.VersionCommand())
 	cmd.CompletionOptions.HiddenDefaultCmd = true
 	return cmd
 }
@@ -104,6 +106,8 @@ and ZUE_PEERS, it needs no arguments. docs/reference/configuration.md describes 
 func checkArgs(cmd *cobra.Command, args []string) error {
 	given := func(flag string) bool { return cmd.Flags().Changed(flag) || os.Getenv(variable(flag)) != "" }
 	switch {
+	case len(args) == 1 && strings.ContainsFunc(args[0], unicode.IsLetter):
+		return program.Usagef("%q is neither a command nor a port", args[0])
 	case len(args) < 2 && given("data-dir"):
 		return nil
 	case len(args) == 0 && (given("port") || given("peers")):

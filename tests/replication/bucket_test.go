@@ -300,7 +300,7 @@ func (u *uploading) followerWarnings() string {
 // listing is the output of "zue-client backup list".
 type listing struct {
 	Bytes       int64
-	BaseBackups []struct{ Bytes int64 }
+	BaseBackups []struct{ Bytes int64 } `json:"base_backups"`
 	Restorable  []struct{}
 }
 

@@ -64,6 +64,7 @@ After a failure, run a command again: it continues where it stopped.`,
 	flags.StringVar(&a.programs, "programs", "", "`directory` with the zue-server and zue-client to install (default as in the inventory, or that of zue-deploy)")
 	flags.DurationVar(&a.timeout, "timeout", 5*time.Minute, "longest wait for the cluster in one step")
 	flags.BoolVar(&a.json, "json", false, "print each step as a JSON object")
+	root.AddCommand(program.VersionCommand())
 	root.AddCommand(a.initCommand(), a.upgradeCommand(), a.restartCommand(), a.downCommand(), a.logsCommand(),
 		a.simple("status", "Show all machines and nodes", `status shows which machines can be reached, which programs they run, and the output of "zue-client status".`, a.status),
 		a.simple("collect", "Write an archive for a bug report", `collect writes an archive with the status, the metrics, the log lines and the settings of all servers. It has no

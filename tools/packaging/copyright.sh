@@ -12,7 +12,7 @@ heading() { printf '\n%s\n%s\n\n' "$1" "${1//?/-}"; }
 # Prints the license in directory $1. Debian systems have the text of the Apache License, so packages only refer to it.
 license() {
     sed '/^ *Apache License$/,/^ *limitations under the License\.$/c\
-Apache License, Version 2.0. Debian systems have its text in /usr/share/common-licenses/Apache-2.0.' "$1"/LICENSE*
+Apache License, Version 2.0. Debian systems have its text in /usr/share/common-licenses/Apache-2.0.' "$1"/L[Ii][Cc][Ee][Nn][Ss][Ee]*
     if [ -e "$1/NOTICE" ]; then printf '\n' && cat "$1/NOTICE"; fi
 }
 

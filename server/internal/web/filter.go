@@ -1,9 +1,6 @@
 package web
 
 import (
-	"bytes"
-	"slices"
-	"sync"
 	"unicode/utf8"
 
 	"github.com/zue-log/zue/storage/batch"
@@ -35,46 +32,4 @@ func cut(r *batch.Record, n int) batch.Record {
 		short.Headers = append(short.Headers, batch.RecordHeader{Key: shorten(h.Key), Value: shorten(h.Value)})
 	}
 	return short
-}
-
-// search finds a text in records, and ignores the case of ASCII letters. A nil search finds all records.
-type search struct{ text []byte }
-
-func newSearch(text string) *search {
-	if text == "" {
-		return nil
-	}
-	return &search{lower(nil, []byte(text))}
-}
-
-func (s *search) finds(r *batch.Record) bool {
-	return s == nil || s.in(r.Key) || s.in(r.Value) ||
-		slices.ContainsFunc(r.Headers, func(h batch.RecordHeader) bool { return s.in(h.Key) || s.in(h.Value) })
-}
-
-// searchWindow is the number of bytes that a search looks at together. It must exceed the longest search text, which has 4 KiB.
-const searchWindow = 16 << 10
-
-var windows = sync.Pool{New: func() any { return new([searchWindow]byte) }}
-
-func (s *search) in(b []byte) bool {
-	window := windows.Get().(*[searchWindow]byte)
-	defer windows.Put(window)
-	for ; len(b) >= len(s.text); b = b[min(searchWindow-len(s.text), len(b)):] {
-		if bytes.Contains(lower(window[:], b[:min(len(b), searchWindow)]), s.text) {
-			return true
-		}
-	}
-	return false
-}
-
-// lower returns text with its ASCII letters in lower case, in the memory of buffer if that has room.
-func lower(buffer, text []byte) []byte {
-	dst := append(buffer[:0], text...)
-	for i, c := range dst {
-		if 'A' <= c && c <= 'Z' {
-			dst[i] = c + 'a' - 'A'
-		}
-	}
-	return dst
 }

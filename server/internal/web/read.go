@@ -92,7 +92,7 @@ type read struct {
 	*session
 	*Selection
 	reader     *broker.Reader
-	search     *search
+	search     *recordtext.Search
 	headMemory int
 
 	scanned, found, bytes int
@@ -100,7 +100,7 @@ type read struct {
 
 // read answers with a page of records, or follows the topics.
 func (x *session) read(topics []string, s *Selection) (err error) {
-	r := &read{session: x, Selection: s, search: newSearch(s.Search), headMemory: x.Meter.Taken()}
+	r := &read{session: x, Selection: s, search: recordtext.NewSearch(s.Search), headMemory: x.Meter.Taken()}
 	if err := r.checkParameters(); err != nil {
 		return err
 	}
@@ -320,7 +320,7 @@ func (r *read) visitor(prefix func([]byte) []byte, suffix string) broker.Visit {
 	spill := w.spill
 	return func(topic string, partition int, stored *batch.Record) bool {
 		r.scanned++
-		if !r.search.finds(stored) {
+		if !r.search.Matches(stored) {
 			return true
 		}
 		r.found++

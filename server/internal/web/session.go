@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zue-log/zue/internal/recordtext"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/conn"
 	"github.com/zue-log/zue/server/internal/errcode"
@@ -180,7 +181,9 @@ func ambiguous(r *http.Request, head []byte) bool {
 			return true
 		}
 	}
-	has := func(header string) bool { return bytes.Contains(lower(nil, head), []byte("\n"+header+":")) }
+	has := func(header string) bool {
+		return bytes.Contains(recordtext.LowerASCII(nil, head), []byte("\n"+header+":"))
+	}
 	return r.ProtoMinor == 0 && has("transfer-encoding") || len(r.TransferEncoding) > 0 && has("content-length")
 }
 

@@ -127,7 +127,7 @@ The exit code is 0 for success, 1 for a failure, 2 for wrong usage, and 3 if a c
 	CompleteFlag(root, "profile", completeProfiles)
 	root.CompletionOptions.DisableDefaultCmd = true // it accepts any argument
 	root.SetHelpCommand(helpCommand())
-	root.AddCommand(a.profileCommand(), completionCommand(), program.DocsCommand())
+	root.AddCommand(a.profileCommand(), completionCommand(), program.VersionCommand(), program.DocsCommand())
 	return root
 }
 

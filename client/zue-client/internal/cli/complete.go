@@ -93,17 +93,21 @@ func (a *App) FromServer(list func(ctx context.Context, s Server) []string) Comp
 
 // TopicNames completes the names of topics, except for reserved ones.
 func (a *App) TopicNames() Completer {
-	return a.FromServer(func(ctx context.Context, s Server) (names []string) {
-		_ = a.WithClient(ctx, s, s.Reading(), func(ctx context.Context, c *client.Client) error {
-			for topic, err := range c.Topics(ctx) {
-				if err == nil && !wire.ReservedTopic(topic.Name()) {
-					names = append(names, topic.Name())
-				}
+	return a.FromServer(a.listTopicNames)
+}
+
+// listTopicNames returns the names of the topics that the user may see, except for reserved ones. It ignores errors,
+// because the names serve only as suggestions.
+func (a *App) listTopicNames(ctx context.Context, s Server) (names []string) {
+	_ = a.WithClient(ctx, s, s.Reading(), func(ctx context.Context, c *client.Client) error {
+		for topic, err := range c.Topics(ctx) {
+			if err == nil && !wire.ReservedTopic(topic.Name()) {
+				names = append(names, topic.Name())
 			}
-			return nil
-		})
-		return names
+		}
+		return nil
 	})
+	return names
 }
 
 // GroupNames completes the names of groups.

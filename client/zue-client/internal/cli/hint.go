@@ -169,7 +169,7 @@ var codeHints = map[wire.Code]string{
 	wire.CodeQuorumFailed:       hintCheckLog,
 	wire.CodeReplicationTimeout: hintCheckLog,
 	wire.CodeChangeRefused:      "\"zue-client status\" shows the nodes, and \"zue-client doctor\" their problems",
-	wire.CodeUnknownTopic:       "\"zue-client topic list\" shows all topics, and \"zue-client topic describe\" shows the partitions of one",
+	wire.CodeUnknownTopic:       "\"zue-client topic list\" shows all topics, \"zue-client topic describe\" their partitions, and \"zue-client topic create\" adds a topic",
 	wire.CodeTopicExists:        "\"zue-client topic describe\" shows the topic",
 	wire.CodeTLSRequired:        "set --tls-ca to the file with the certificate of the server's authority",
 	wire.CodeUnauthenticated:    "--user or --key-file logs in; \"zue-client user --help\" says more",

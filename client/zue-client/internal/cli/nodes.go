@@ -47,7 +47,8 @@ func (a *App) OnServer(run ServerCommand) func(*cobra.Command, []string) error {
 		if err := a.Login.Read(cmd.Context(), p); err != nil {
 			return err
 		}
-		return run(cmd, s, args)
+		err = run(cmd, s, args)
+		return a.suggestTopic(cmd.Context(), s, err)
 	}
 }
 

@@ -28,9 +28,10 @@ type consumeOptions struct {
 
 	from, to     uint64
 	hasFrom      bool
-	since, until time.Time // zero: no limit
-	key          []byte    // nil: any
-	last, count  uint64    // math.MaxUint64: all
+	since, until time.Time          // zero: no limit
+	key          []byte             // nil: any
+	search       *recordtext.Search // nil: any
+	last, count  uint64             // math.MaxUint64: all
 	follow       bool
 	group        string
 
@@ -65,6 +66,7 @@ because they hand over partitions only after consume has joined.
 		Example: `  zue-client consume orders
   zue-client consume orders --last 10 --follow
   zue-client consume orders --since 2h --until 2026-01-05T10:00:00Z --key 17
+  zue-client consume orders --search "gift card"
   zue-client consume orders payments --format '%t/%p@%o %k %v\n'
   zue-client consume orders payments --group billing`,
 		Args: func(_ *cobra.Command, args []string) error {
@@ -87,6 +89,7 @@ because they hand over partitions only after consume has joined.
 	flags.Var(cli.TimeFlag(&o.since), "since", "only records with this time or a later one: 2026-01-05T10:00:00Z, 2026-01-05, or 2h for two hours ago")
 	flags.Var(cli.TimeFlag(&o.until), "until", "only records with an earlier time")
 	flags.StringP("key", "k", "", "only records with this `key`")
+	flags.String("search", "", "only records with this `text` in the key, the value or a header, ignoring the case of ASCII letters")
 	flags.Uint64Var(&o.last, "last", o.last, "only the last `number` of records, of all partitions together")
 	flags.Uint64VarP(&o.count, "count", "n", o.count, "stop after this `number` of records")
 	flags.BoolVarP(&o.follow, "follow", "F", false, "wait for new records until Ctrl-C; with --last 0, print only those")
@@ -111,7 +114,7 @@ func (o *consumeOptions) read(cmd *cobra.Command, json bool) error {
 	flags := cmd.Flags()
 	if err := cmp.Or(
 		cli.Exclusive(cmd, "json", "format"), cli.Exclusive(cmd, "all", "partition"), cli.Exclusive(cmd, "follow", "to", "until"),
-		cli.Exclusive(cmd, "group", "all", "partition", "from", "to", "since", "until", "key", "last"),
+		cli.Exclusive(cmd, "group", "all", "partition", "from", "to", "since", "until", "key", "search", "last"),
 		cli.Needs(cmd, "json-values", "json"),
 	); err != nil {
 		return err
@@ -125,6 +128,13 @@ func (o *consumeOptions) read(cmd *cobra.Command, json bool) error {
 		return program.Usagef(`--group "": must not be empty`)
 	case flags.Changed("key"):
 		o.key = []byte(flags.Lookup("key").Value.String())
+	}
+	if flags.Changed("search") {
+		text := flags.Lookup("search").Value.String()
+		if text == "" || len(text) > recordtext.MaxSearchBytes {
+			return program.Usagef("--search: must have between 1 and %d bytes", recordtext.MaxSearchBytes)
+		}
+		o.search = recordtext.NewSearch(text)
 	}
 	text := flags.Lookup("format").Value.String()
 	template, err := recordtext.ParseTemplate(text)
@@ -149,6 +159,8 @@ func (o *consumeOptions) wants(t *client.Tail) bool {
 	case o.key != nil && (r.Key == nil || !bytes.Equal(r.Key, o.key)):
 		return false
 	case o.all && (t.Partition().Topic() == "" || wire.ReservedTopic(t.Partition().Topic())): // a deleted topic, or the server's own
+		return false
+	case !o.search.Matches(&r):
 		return false
 	case !o.since.IsZero() && time.UnixMilli(r.Timestamp).Before(o.since):
 		return false

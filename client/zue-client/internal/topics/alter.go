@@ -4,14 +4,12 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"strconv"
 
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
 	"github.com/zue-log/zue/internal/program"
-	"github.com/zue-log/zue/internal/progress"
 	"github.com/zue-log/zue/internal/units"
 )
 
@@ -104,84 +102,4 @@ func (a *app) addPartitions(ctx context.Context, c *client.Client, name string, 
 		a.Warn("most keys have moved to other partitions: their new records are not in order with the old ones")
 	}
 	return nil
-}
-
-func (a *app) trimTopicCommand() *cobra.Command {
-	var before string
-	var partition int
-	var yes bool
-	cmd := &cobra.Command{
-		Use:   "trim <name> --before <offset>",
-		Short: "Remove the first records of a partition",
-		Long: `trim removes the records before an offset from the topic <name>, and prints the new first offset. "--before end"
-removes all records that the partition has now. If the topic has several partitions, choose one with --partition.
-trim asks before it does so, unless you add --yes.
-
-Offsets do not change: the next record gets the same offset as without trim.`,
-		Example: `  zue-client topic trim orders --before 1000
-  zue-client topic trim orders --partition 2 --before end --yes`,
-		Args: cli.WantArgs("name"), ValidArgsFunction: cli.Positions(a.TopicNames()),
-		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
-			_, invalid := strconv.ParseUint(before, 10, 64)
-			switch {
-			case before == "":
-				return program.Usagef("missing: --before")
-			case invalid != nil && before != "end":
-				return program.Usagef("--before %s: must be an offset, or end for all records", before)
-			case !yes && !progress.IsTerminal(a.Stdin):
-				return program.Usagef("missing: --yes, because trim can ask only if standard input is a terminal")
-			}
-			of := &cli.Selection{Command: cmd, Topic: args[0], Partition: partition, Argument: true}
-			return a.trimTopic(cmd.Context(), s, of, before, yes)
-		}),
-	}
-	cmd.Flags().StringVar(&before, "before", "", "remove the records before this `offset`; end: all records")
-	cmd.Flags().IntVarP(&partition, "partition", "p", 0, "`number` of the partition in the topic (default the only one)")
-	cli.AddYes(cmd, &yes)
-	return cmd
-}
-
-// trimTopic removes the records of a partition before an offset. before is the offset, or "end".
-func (a *app) trimTopic(ctx context.Context, s cli.Server, of *cli.Selection, before string, yes bool) error {
-	c, err := a.Dial(ctx, s, client.Options{})
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	limited := a.Limit(ctx)
-	p, err := of.One(limited, c)
-	if err != nil {
-		return err
-	}
-	offset, err := strconv.ParseUint(before, 10, 64)
-	if err != nil { // it is "end"
-		if offset, err = nextOffset(limited, c, p); err != nil {
-			return err
-		}
-	}
-	if err := a.Confirm(ctx, s, yes, fmt.Sprintf("remove all records of %s before offset %d", p, offset)); err != nil {
-		return err
-	}
-	first, err := p.Trim(a.Limit(ctx), offset)
-	if err != nil {
-		return err
-	}
-	return a.Print(fmt.Sprintf("%s starts at offset %d\n", p, first), struct {
-		Topic     string `json:"topic"`
-		Partition int    `json:"partition"`
-		First     uint64 `json:"first_offset"`
-	}{p.Topic(), p.Index(), first})
-}
-
-// nextOffset returns the offset of the next record of a partition. Unlike a barrier, it does not stop at an open transaction.
-func nextOffset(ctx context.Context, c *client.Client, p *client.Partition) (uint64, error) {
-	topic, err := c.Topic(ctx, p.Topic())
-	if err != nil {
-		return 0, err
-	}
-	usage, err := cli.CurrentUsage(ctx, c, topic)
-	if err != nil {
-		return 0, err
-	}
-	return usage[p.Index()].End + usage[p.Index()].Withheld, nil
 }

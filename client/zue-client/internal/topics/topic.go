@@ -255,7 +255,7 @@ and their sizes. Then it shows the settings of the topic, and the server's defau
 // partitionUsage is a partition in the output of describe.
 type partitionUsage struct {
 	Partition int    `json:"partition"`
-	First     uint64 `json:"first_offset"`
+	First     uint64 `json:"log_start_offset"`
 	End       uint64 `json:"end_offset"`
 	Withheld  uint64 `json:"withheld,omitempty"`
 	Bytes     uint64 `json:"bytes"`
